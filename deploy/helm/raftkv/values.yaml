@@ -23,8 +23,9 @@ image:
 # Objects are named RELEASE-raftkv. The first value replaces "raftkv", and the second the whole name.
 nameOverride: ""
 fullnameOverride: ""
-# If empty, the members' names end in .svc, which works in any cluster.
-clusterDomain: ""
+# With this default, or if empty, the members' names end in .svc, which works in any cluster. Parent charts build
+# addresses from it. DNS ignores the capitals, and the chart tells by them that you have not set it.
+clusterDomain: CLUSTER.LOCAL
 initialClusterToken: raftkv-1
 
 # Naming a Secret or an issuer turns TLS on. One certificate serves clients and peers.
@@ -249,6 +250,8 @@ networkPolicy:
 metrics:
   # Only adds the annotations prometheus.io/*. Members always serve metrics on port 2381.
   enabled: true
+  # No effect. It tells a parent chart that metrics are not on the client port.
+  useSeparateEndpoint: true
   podAnnotations: {}
   # For the Prometheus operator. The members' job is raftkv/NAMESPACE/NAME.
   podMonitor:

@@ -11,8 +11,6 @@
     - auth.peer.useAutoTLS
     - auth.peer.enableAuthentication
     - auth.peer.existingSecret
-    - auth.tls.enabled
-    - auth.tls.existingSecret
     - client.secureTransport
     - peer.secureTransport
   advice: Set tls.existingSecret or tls.certManager.issuerRef.name instead, which turns on TLS for clients and peers. tls.clientCertAuth says whether clients need a certificate

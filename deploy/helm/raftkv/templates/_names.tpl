@@ -31,8 +31,9 @@
 {{ include "raftkv.name" . | toYaml }}
 {{- end }}
 
+{{/* Peer URLs must never change, and those of a release that has not set clusterDomain end in .svc. */}}
 {{- define "raftkv.svc" -}}
-svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
+svc{{ with .Values.clusterDomain }}{{ if ne . "CLUSTER.LOCAL" }}.{{ . }}{{ end }}{{ end }}
 {{- end }}
 
 {{- define "raftkv.domain" -}}

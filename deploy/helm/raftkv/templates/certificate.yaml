@@ -2,7 +2,7 @@
 {{- if $manager.issuerRef.name }}
 {{- $name := include "raftkv.name" . }}
 {{- $svc := printf ".%s.svc" .Release.Namespace }}
-{{- $suffixes := list (printf ".%s.%s" .Release.Namespace (include "raftkv.svc" .)) $svc (printf "%s.%s" $svc (.Values.clusterDomain | default "cluster.local")) "" | uniq -}}
+{{- $suffixes := list (printf ".%s.%s" .Release.Namespace (include "raftkv.svc" .)) $svc (printf "%s.%s" $svc (.Values.clusterDomain | default "cluster.local" | lower)) "" | uniq -}}
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -26,6 +26,7 @@ spec:
     {{- range $suffix := append $suffixes (printf ".%s" .Release.Namespace) }}
     - "{{ $name }}{{ $suffix }}"
     - {{ $name }}-members{{ $suffix }}
+    - {{ $name }}-headless{{ $suffix }}
     {{- end }}
     {{- range $manager.extraDnsNames }}
     - {{ quote . }}

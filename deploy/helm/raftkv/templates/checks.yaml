@@ -27,7 +27,7 @@
 {{- if and (eq $switch "true") (not $rbac.existingSecret) }}
 {{- $problems = append $problems (printf "auth.rbac.%s is true, but there is no password, and the chart makes up none. Put one into a Secret, and set auth.rbac.existingSecret" $key) }}
 {{- else if and (eq $switch "false") $rbac.existingSecret }}
-{{- $problems = append $problems (printf "auth.rbac.%s is false, but auth.rbac.existingSecret asks for a password. Remove one of them" $key) }}
+{{- $problems = append $problems (printf "auth.rbac.%s is false, but auth.rbac.existingSecret asks for a password. Remove one of them, or set the first to true" $key) }}
 {{- end }}
 {{- end }}
 {{- if and (eq (toString $rbac.allowNoneAuthentication) "false") (not $rbac.existingSecret) }}
@@ -51,7 +51,8 @@
 {{- else if and (eq (toString $tls.enabled) "false") $hasTls }}
 {{- $problems = append $problems "tls.enabled is false, but tls.existingSecret or tls.certManager asks for TLS. Remove one of them" }}
 {{- end }}
-{{- range $path, $value := dict "tls.enabled" $tls.enabled "tls.clientCertAuth" $tls.clientCertAuth }}
+{{- /* auth.tls says how APISIX connects. */}}
+{{- range $path, $value := dict "tls.enabled" $tls.enabled "tls.clientCertAuth" $tls.clientCertAuth "auth.tls.enabled" ($values.auth.tls).enabled "auth.tls.existingSecret" ($values.auth.tls).existingSecret }}
 {{- if and $value (not $hasTls) }}
 {{- $problems = append $problems (printf "%s asks for TLS, but the members have no certificate. Set tls.existingSecret or tls.certManager.issuerRef.name" $path) }}
 {{- end }}
@@ -100,7 +101,7 @@
 
 {{- $image := $values.image }}
 {{- if or (eq (base $image.repository) "etcd") (include "raftkv.text" $image.tag | regexMatch "-debian-[0-9]+-r[0-9]+$") }}
-{{- $problems = append $problems (printf "%s is an image of etcd, but the pods run raftkv's commands. Set image.repository and image.tag to those of raftkv" (include "raftkv.image" .)) }}
+{{- $problems = append $problems (printf "%s is an image of etcd, but the pods run raftkv's commands. Set image.registry, image.repository and image.tag to those of raftkv. docs/operations/bitnami.md has all values for Milvus, APISIX and Mayastor" (include "raftkv.image" .)) }}
 {{- end }}
 
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "raftkv.name" .)) }}
