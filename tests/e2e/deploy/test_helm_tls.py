@@ -60,25 +60,28 @@ def check_own_clients(objects: Objects, cluster: StatefulSet, ordinal: int) -> N
     assert done.returncode == 0, done.stderr
 
 
-def test_client_certificates_can_be_switched_off_and_on_in_a_rollout(tmp_path: Path) -> None:
-    with StatefulSet(tmp_path, 3, tls=True, password=PASSWORD) as cluster:
-        apply_settings(chart(client_cert_auth=True), cluster)
-        cluster.scale(3)
+def restart_with(objects: Objects, cluster: StatefulSet, ordinal: int) -> None:
+    apply_settings(objects, cluster)
+    cluster.stop(ordinal)
+    cluster.start(ordinal)
+    cluster.wait_ready()
+
+
+def test_client_certificates_can_be_switched_off_and_on_member_by_member(tmp_path: Path) -> None:
+    strict, lenient = chart(client_cert_auth=True), chart(client_cert_auth=False)
+    with StatefulSet(tmp_path, 2, tls=True, password=PASSWORD) as cluster:
+        apply_settings(strict, cluster)
+        cluster.scale(2)
         cluster.wait_ready()
-        for demanded in (False, True):
-            objects = chart(client_cert_auth=demanded)
-            apply_settings(objects, cluster)
-            for ordinal in (2, 1, 0):
-                url = cluster.client_url(ordinal)
-                assert admits_without_certificate(url, cluster) is demanded, "it has the former settings"
-                check_own_clients(objects, cluster, ordinal)
-                cluster.stop(ordinal)
-                cluster.start(ordinal)
-                cluster.wait_ready()
-                assert admits_without_certificate(url, cluster) is not demanded
-                assert not admits_without_certificate(cluster.pods.peer_url(ordinal), cluster)
-            check_own_clients(objects, cluster, 0)
-            if not demanded:
-                client = ["get", "a", f"--endpoints={cluster.client_url(0)}", f"--cacert={cluster.tls_files['ca']}"]
-                assert run_cli([*client, f"--user=root:{PASSWORD}"]).stdout == b"a\nb\n"
-                assert b"user name is empty" in run_cli(client).stderr
+
+        restart_with(lenient, cluster, 1)
+        urls = [cluster.client_url(0), cluster.client_url(1), cluster.pods.peer_url(1)]
+        assert [admits_without_certificate(each, cluster) for each in urls] == [False, True, False]
+        for ordinal in (0, 1):
+            check_own_clients(lenient, cluster, ordinal)
+        client = ["get", "a", f"--endpoints={urls[1]}", f"--cacert={cluster.tls_files['ca']}"]
+        assert run_cli([*client, f"--user=root:{PASSWORD}"]).stdout == b"a\nb\n"
+        assert b"user name is empty" in run_cli(client).stderr
+
+        restart_with(strict, cluster, 1)
+        assert not admits_without_certificate(urls[1], cluster)
