@@ -122,7 +122,7 @@ def _move_from_etcd(tenant, _members):
     tenant.run(f"{etcdctl} role grant-permission app read greeting; {etcdctl} user grant-role app app")
     tenant.run(f"{etcdctl} user add {_LOGIN}; {etcdctl} auth enable")
     _reject_taking_over(tenant)
-    tenant.follow("Move from Bitnami's chart")
+    tenant.follow("Move from Bitnami's chart", "docs/operations/bitnami.md")
     moved = tenant.members("kv", _LOGIN)
     moved.wait_until_ready(3)
     moved.check(3)

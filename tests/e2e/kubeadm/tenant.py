@@ -65,9 +65,9 @@ class Tenant:
         assert done.returncode != 0, f"this has succeeded:\n{script}\n{done.stdout}"
         return done.stdout
 
-    def follow(self, heading, **placeholders):
+    def follow(self, heading, page=PAGE, **placeholders):
         """Runs the commands under a heading of the manual, and compares their output if it is shown."""
-        for example in examples(section(PAGE, heading)):
+        for example in examples(section(page, heading)):
             command = example.command
             for name, value in placeholders.items():
                 command = command.replace(name, str(value))
