@@ -81,7 +81,7 @@
 {{- if not (or $hasTls $isOff) }}
 {{- $problem = "It needs TLS. Set tls.existingSecret or tls.certManager.issuerRef.name" }}
 {{- else if and (hasPrefix "ETCD_CLIENT_" .name) (not (or $asksForCertificates $isOff)) }}
-{{- $problem = "It needs client certificates. Remove it, or tls.clientCertAuth=false" }}
+{{- $problem = "It needs client certificates, but tls.clientCertAuth is false. Remove one of them" }}
 {{- else if and (eq .name "ETCD_CLIENT_CERT_AUTH") $asksForCertificates (include "raftkv.text" .value | lower | ne "true") }}
 {{- $problem = "Clients would need a certificate whatever it says. Remove it. To admit them without one, set tls.clientCertAuth=false" }}
 {{- end }}
