@@ -17,6 +17,7 @@ from raftkv.tools.statefulset.plan import (
     Blind,
     NotYet,
     blind_change,
+    check_addresses,
     check_complete,
     check_resize,
     check_rolling_update,
@@ -133,6 +134,7 @@ class Hooks:
                 self._notify("The members cannot be asked, but this change stops none of them.")
             return
         self._check_restored(view)
+        check_addresses(view)
         if wanted.size != release.size:
             check_shrink(view, release, wanted.size, wanted.template_hash)
             check_resize(view, wanted.size)

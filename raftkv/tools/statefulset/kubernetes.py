@@ -70,7 +70,7 @@ class Kubernetes:
             raise StartError(
                 f"the StatefulSet {self._pods.statefulset} exists, and was not made by this chart",
                 "Nothing was changed. Its pods and claims cannot be taken over: move its data as a snapshot. See "
-                "docs/operations/helm.md, 'Restore'",
+                "docs/operations/bitnami.md",
             )
         settings, replicas = configmap.get("data", {}), statefulset.get("spec", {}).get("replicas", 0)
         annotations = metadata.get("annotations", {})

@@ -128,6 +128,12 @@ def earlier_claims(pods: Pods, ordinals: Sequence[int]) -> NotYet:
     )
 
 
+def check_addresses(view: View) -> None:
+    """Raises StartError if the members know the pods under other names."""
+    if not view.members:
+        _check_no_strangers(view)
+
+
 def _check_no_strangers(view: View) -> None:
     if view.strangers:
         stranger = view.strangers[0]
@@ -141,6 +147,7 @@ def _check_no_strangers(view: View) -> None:
 
 def check_complete(view: View, size: int) -> None:
     """Raises NotYet until the members are those of the pods, have started, and vote."""
+    check_addresses(view)
     _check_voting(view, size)
     if surplus := view.surplus(size):
         raise NotYet(

@@ -45,8 +45,6 @@ Milvus:
       auth: {rbac: {enabled: false, create: false}, token: {enabled: false}}
       service: {port: 2379, peerPort: 2380}
       pdb: {create: false}
-    externalEtcd: {enabled: false, endpoints: []}
   data: |
     {{- $name := print .Release.Name "-" .Values.etcd.name }}
-    {{- $own := printf "%s-0.%s-headless.%s.svc.%s:2379" $name $name .Release.Namespace .Values.etcd.clusterDomain }}
-    addresses: {{ ternary (join " " .Values.externalEtcd.endpoints) $own .Values.externalEtcd.enabled }}
+    addresses: {{ printf "%s-0.%s-headless.%s.svc.%s:2379" $name $name .Release.Namespace .Values.etcd.clusterDomain }}

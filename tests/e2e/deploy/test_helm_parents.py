@@ -71,12 +71,12 @@ def test_the_addresses_that_a_parent_builds_resolve(tmp_path: Path, name: str, p
     assert all(reaches_a_member(each, objects, domain or "cluster.local") for each in (first, *others))
 
 
-def test_milvus_needs_its_external_etcd(tmp_path: Path) -> None:
-    flag = "--set=externalEtcd.enabled=false"
+def test_under_milvus_the_members_call_each_other_by_the_names_that_resolve(tmp_path: Path) -> None:
+    flag = "--set=etcd.tls.certManager.issuerRef.name=ca"
     objects = render(documented("Milvus"), flag, release="app", chart=parent(tmp_path, "Milvus"))
-    address = objects.one("ConfigMap", "parent")["data"]["addresses"]
-    assert not reaches_a_member(address, objects)
-    assert reaches_a_member(address.removeprefix("app-etcd-0."), objects)
+    assert "-members." not in yaml.safe_dump([*objects.of("StatefulSet"), *objects.of("Job")])
+    assert objects.one("Service", "app-etcd-headless")["spec"]["publishNotReadyAddresses"]
+    assert f"app-etcd-6.app-etcd-headless.{NAMESPACE}.svc" in objects.one("Certificate")["spec"]["dnsNames"]
 
 
 @each_parent

@@ -134,6 +134,12 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
         with pytest.raises(StartError, match="TLS cannot be switched"):
             release.before(1, template="second")
 
+    with monkeypatch.context() as patch:
+        patch.setenv("RAFTKV_PEER_URL", "http://kv-{ordinal}.in.another.domain:2380")
+        for hook in (release.before, release.after):
+            with pytest.raises(StartError, match="If TLS or clusterDomain was changed, change it back"):
+                hook(1)
+
     cluster.password = "secret"
     monkeypatch.setenv("MEMBER_ETCD_ROOT_PASSWORD", "secret")
     with pytest.raises(StartError, match="cannot read the password"):

@@ -59,7 +59,7 @@ spec:
         # Repeated here, because only variables of this list can be used below.
         - name: SCHEME
           valueFrom: {configMapKeyRef: {name: {{ $yamlName }}, key: SCHEME}}
-        - {name: DOMAIN, value: {{ $name }}-members.$(NAMESPACE).{{ include "raftkv.svc" . }}}
+        - {name: DOMAIN, value: {{ include "raftkv.serviceName" . }}.$(NAMESPACE).{{ include "raftkv.svc" . }}}
         - {name: RAFTKV_STATEFULSET, value: {{ $yamlName }}}
         - {name: RAFTKV_PEER_URL, value: "$(SCHEME)://{{ $name }}-{ordinal}.$(DOMAIN):2380"}
         - {name: ETCD_NAME, value: $(POD)}

@@ -36,8 +36,20 @@
 svc{{ with .Values.clusterDomain }}{{ if ne . "CLUSTER.LOCAL" }}.{{ . }}{{ end }}{{ end }}
 {{- end }}
 
+{{/*
+The suffix of the one Service under which the pods have names. It cannot change in a release. Only Milvus sets `name`,
+and it looks for the pods under Bitnami's suffix.
+*/}}
+{{- define "raftkv.serviceSuffix" -}}
+{{ if .Values.name }}headless{{ else }}members{{ end }}
+{{- end }}
+
+{{- define "raftkv.serviceName" -}}
+{{ include "raftkv.name" . }}-{{ include "raftkv.serviceSuffix" . }}
+{{- end }}
+
 {{- define "raftkv.domain" -}}
-{{ include "raftkv.name" . }}-members.{{ .Release.Namespace }}.{{ include "raftkv.svc" . }}
+{{ include "raftkv.serviceName" . }}.{{ .Release.Namespace }}.{{ include "raftkv.svc" . }}
 {{- end }}
 
 {{/* Empty without TLS. */}}

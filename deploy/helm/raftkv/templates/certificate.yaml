@@ -20,7 +20,7 @@ spec:
   dnsNames:
     {{- range $suffix := $suffixes }}
     {{- range until 7 }}
-    - {{ $name }}-{{ . }}.{{ $name }}-members{{ $suffix }}
+    - {{ $name }}-{{ . }}.{{ include "raftkv.serviceName" $ }}{{ $suffix }}
     {{- end }}
     {{- end }}
     {{- range $suffix := append $suffixes (printf ".%s" .Release.Namespace) }}

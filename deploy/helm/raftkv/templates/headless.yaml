@@ -1,3 +1,4 @@
+{{- if ne (include "raftkv.serviceSuffix" .) "headless" -}}
 # For clients that know this name from Bitnami's chart. It resolves to the ready members. It has no names of pods, which
 # Kubernetes publishes only under the StatefulSet's serviceName.
 apiVersion: v1
@@ -10,3 +11,4 @@ spec:
     {{- include "raftkv.memberSelector" . | nindent 4 }}
   ports:
     - {name: client, port: 2379, targetPort: client}
+{{- end }}

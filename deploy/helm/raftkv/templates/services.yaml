@@ -1,10 +1,10 @@
 {{- $name := include "raftkv.name" . }}
 {{- $service := .Values.service -}}
-# Gives each member a name: {{ $name }}-0.{{ $name }}-members and so on.
+# Gives each member a name: {{ $name }}-0.{{ include "raftkv.serviceName" . }} and so on.
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "raftkv.metadata" (dict "root" . "suffix" "members" "annotations" $service.headless.annotations) | nindent 2 }}
+  {{- include "raftkv.metadata" (dict "root" . "suffix" (include "raftkv.serviceSuffix" .) "annotations" $service.headless.annotations) | nindent 2 }}
 spec:
   clusterIP: None
   # Members must find each other before they are ready.
@@ -17,7 +17,7 @@ spec:
     - {name: metrics, port: 2381, targetPort: metrics}
 ---
 # For clients that accept only one address. Each connection goes to one of the ready members. Clients that know all
-# ({{ $name }}-0.{{ $name }}-members and so on) notice a failure sooner.
+# ({{ $name }}-0.{{ include "raftkv.serviceName" . }} and so on) notice a failure sooner.
 apiVersion: v1
 kind: Service
 metadata:

@@ -5,7 +5,7 @@ metadata:
 spec:
   # The members follow this number, from 1 to 7. At 0 they stop, and stay members.
   replicas: {{ int .Values.replicaCount }}
-  serviceName: {{ include "raftkv.name" . }}-members
+  serviceName: {{ include "raftkv.serviceName" . }}
   # A member is ready only when a majority is running, so Kubernetes must start them in parallel.
   podManagementPolicy: Parallel
   # Any change of the template restarts all pods, one at a time from the highest number down, even if a lower one has
