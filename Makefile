@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
-.PHONY: help linux setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client manifests lock bench kubernetes kubeadm chaos sim differential upstream records release-check release-data dist images test-images smoke docs clean
+.PHONY: help linux setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client manifests lock bench kubernetes kubeadm chaos sim differential upstream records release-check release-data chart dist images test-images smoke docs clean
 
 # Prints each "##@ heading" and each "target: ## text", in the order of this file.
 help:
@@ -169,9 +169,13 @@ release-data: linux setup ## Store the data and the surface of this release, for
 	@$(BIN)/python -m tests.e2e.releases.make_backup
 	@$(BIN)/python -m tests.e2e.releases.surface
 
-dist: linux setup ## Build the source package, the pure wheel and a compiled manylinux wheel into dist/
+# `make release-check` installs Helm into build/bin if there is none.
+chart:          ## Package the Helm chart into dist/ (needs helm; REGISTRY=registry.example/team: where its image is)
+	@PATH="$$PATH:$(CURDIR)/build/bin" $(PYTHON) deploy/helm/package.py dist "$$REGISTRY"
+
+dist: linux chart setup ## Build the chart, the source package, the pure wheel and a compiled manylinux wheel into dist/
 	@$(BIN)/python -m pip install --quiet -c $(LOCK) --group dist
-	@rm -rf dist build/wheel
+	@rm -rf dist/*.tar.gz dist/*.whl build/wheel
 	@$(BIN)/python -m build --outdir dist
 	@RAFTKV_COMPILED=1 MYPYC_OPT_LEVEL= $(BIN)/python -m pip wheel --no-deps --no-cache-dir --wheel-dir build/wheel dist/*.tar.gz
 	@PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
