@@ -5,6 +5,9 @@
 # of their job. Severity: critical means that somebody must get up now, warning can wait until the morning, and info is no
 # fault of the server. docs/operations/alerts.md explains every alert, under its name in lower case.
 #
+# Service discovery may find no target of a job. To be told, record 1 as job:cluster:expected with the label `job`, and
+# as instance:backup:expected with the `job` and `instance` of a backup service. The Helm chart does so.
+#
 # An alert reads a present state, and holds for scrape intervals up to a minute. Targets are scraped at different
 # moments, so no rule subtracts the samples of one from those of another. tests/e2e/alerts runs them on real members.
 
@@ -66,6 +69,11 @@ groups:
             group by (job, server_id) (label_replace(etcd_network_known_peers == 1, "server_id", "$1", "Remote", "(.*)"))
             unless on (job, server_id) etcd_server_id)
           or 0 * group by (job) (etcd_network_known_peers)
+      # The first ten minutes of an install, until a member has data and so an id. Its pods wait for the last of them.
+      - record: job:cluster:installing
+        expr: >-
+          job:cluster:expected unless last_over_time(job:cluster:expected[1h] offset 10m)
+          unless on (job) last_over_time(etcd_server_id[10m])
       # By the leader's count of what a member has not stored, or by its own of what it has not applied.
       - record: member:entries_behind
         expr: >-
@@ -98,16 +106,40 @@ groups:
     rules:
       # A target is no member if all members respond at other addresses: it was removed, or has moved.
       - alert: RaftkvMemberDown
-        expr: up{job=~".*(etcd|raftkv).*"} == 0 unless on (job) job:members:unscraped == 0
+        expr: up{job=~".*(etcd|raftkv).*"} == 0 unless on (job) (job:members:unscraped == 0 or job:cluster:installing)
         for: 3m
         labels: {severity: critical}
         annotations:
           summary: A member is down.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not responded to scrapes for three minutes."
           runbook: docs/operations/alerts.md#raftkvmemberdown
+      # A Pending pod has no address, and so no `up`: only its peers know of it. The last line leaves it to
+      # RaftkvMemberDown if failing targets account for all such members. A new pod may need minutes to get a node, a
+      # volume and its image.
+      - alert: RaftkvMemberMissing
+        expr: >-
+          max by (job, peer) (member:peer_link:up) == 0
+          unless on (job, peer) label_replace(raftkv_member_info, "peer", "$1", "member", "(.*)")
+          unless on (job) job:members:unscraped <= count by (job) (up == 0)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: A member is down, and Prometheus has fewer targets than the cluster has members.
+          description: >-
+            Neither Prometheus nor another member has reached {{ $labels.peer }} of {{ $labels.job }} for ten minutes. Its pod
+            may be Pending.
+          runbook: docs/operations/alerts.md#raftkvmembermissing
+      - alert: RaftkvClusterMissing
+        expr: job:cluster:expected unless on (job) up
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus finds no member of a cluster.
+          description: "{{ $labels.job }} has had no target for ten minutes. All of its pods may be Pending."
+          runbook: docs/operations/alerts.md#raftkvclustermissing
       # Where etcd exits, raftkv stays up. So this waits as long as RaftkvMemberDown.
       - alert: RaftkvMemberNotServing
-        expr: raftkv_serving == 0 or instance_cause:raftkv_peer_not_serving:unscraped
+        expr: (raftkv_serving == 0 unless on (job) job:cluster:installing) or instance_cause:raftkv_peer_not_serving:unscraped
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -120,6 +152,7 @@ groups:
       - alert: RaftkvQuorumLost
         expr: >-
           (max by (job) (raftkv_voters_serving / raftkv_voters) or avg by (job) (instance:up:and_serving)) <= 0.5
+          unless job:cluster:installing
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -340,6 +373,7 @@ groups:
           description: "No snapshot of {{ $labels.job }} was saved in the last 26 hours, and no backup service of it responds."
           runbook: docs/operations/alerts.md#raftkvbackupmissing
       # The second part is for a service that has left service discovery, unless it has come back at another address.
+      # The third is for one that has never started.
       - alert: RaftkvBackupBehind
         expr: >-
           (instance:raftkv_backup_confirmed:age_seconds > 300
@@ -347,11 +381,12 @@ groups:
               <= 300 + max by (job, instance) (last_over_time(raftkv_backup_interval_seconds[2d])))
           or max by (job, instance) (last_over_time(raftkv_backup_info[1d])
             unless on (cluster_id, target) raftkv_backup_info unless on (job, instance) up)
+          or on (job) (instance:backup:expected unless on (job) instance:raftkv_backup_confirmed:age_seconds)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: A scheduled backup has stopped.
-          description: "{{ $labels.instance }} is a quarter of an hour late with its next write, or no longer responds."
+          description: "{{ $labels.instance }} is a quarter of an hour late with its next write, or does not respond."
           runbook: docs/operations/alerts.md#raftkvbackupbehind
       - alert: RaftkvBackupUnverified
         expr: >-

@@ -38,6 +38,20 @@ tests:
           - {labels: '{alertname="RaftkvMemberDown", job="old-etcd"}', value: 2}
           - {labels: '{alertname="RaftkvQuorumLost", job="old-etcd"}', value: 1}
 
+  - name: a member without a target is missing if its peers have lost it too, also while another target fails
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: 1x12}
+      - {series: 'up{job="etcd", instance="flaky"}', values: 1 1 1 0 1 1 1 0 1 1 1 0 1}
+      - {series: 'job:members:unscraped{job="etcd"}', values: 2 2 2 3 2 2 2 3 2 2 2 3 2}
+      - {series: 'member:peer_link:up{job="etcd", member="a", peer="pending"}', values: 0x12}
+      - {series: 'member:peer_link:up{job="etcd", member="a", peer="unlisted"}', values: 1x12}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="RaftkvMemberMissing", peer="pending"}', value: 1}]
+
   - name: leadership moves twice, each time right after the old leader was scraped
     interval: 20s
     input_series:

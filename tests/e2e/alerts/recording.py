@@ -30,7 +30,6 @@ _TIMED = (FSYNCS, COMMITS, REQUESTS, LAGS, SLOW_REQUESTS, FAILOVERS)
 _ROUND_TRIPS = "raftkv_peer_round_trip_seconds"
 _SLOW_BY_DESIGN = {("grpc_method", each) for each in ("Authenticate", "Compact", "Defragment", "Range")}
 _START = "process_start_time_seconds"
-_GROUPS = [each["name"] for each in yaml.safe_load(RULES.read_text())["groups"]]
 _USED = {name for rule in rules() for name in names_in(rule["expr"])}
 
 Series = tuple[str, tuple[tuple[str, str], ...]]
@@ -87,6 +86,7 @@ class Recording:
         tool("promtool")  # skip before anything is started
         self.targets: dict[Target, int] = {}
         """The port of each target. Change it as service discovery would."""
+        self.rule_files = [RULES]
         self.has_round_trips = False
         """A busy machine decides these too, unless the network is delayed."""
         self.steps: list[Step] = []
@@ -155,8 +155,9 @@ class Recording:
         series = list(self._input_series(scrape_s, grid_s, until_s))
         case = {"interval": f"{grid_s}s", "input_series": series, "promql_expr_test": checks}
         path = self._directory / f"replay-{scrape_s}-{evaluate_s}.yaml"
-        settings = {"rule_files": [str(RULES)], "evaluation_interval": f"{evaluate_s}s", "group_eval_order": _GROUPS}
-        path.write_text(json.dumps(settings | {"tests": [case]}))
+        groups = [group["name"] for each in self.rule_files for group in yaml.safe_load(each.read_text())["groups"]]
+        settings = {"rule_files": list(map(str, self.rule_files)), "group_eval_order": groups}
+        path.write_text(json.dumps(settings | {"evaluation_interval": f"{evaluate_s}s", "tests": [case]}))
         # No check expects a sample, so promtool prints those that it got.
         done = subprocess.run([tool("promtool"), "test", "rules", path], capture_output=True, text=True, check=False)
         printed = dict(re.findall(r'> -(\d+)", time: \S+\n\s+exp: nil\n\s+got: (.*)', done.stdout + done.stderr))

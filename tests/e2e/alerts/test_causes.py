@@ -5,6 +5,7 @@ demand, so `faulty_raftkv.py` injects those below the code that notices them.
 """
 
 import os
+import re
 import resource
 import socket
 import time
@@ -46,7 +47,7 @@ from tests.e2e.alerts.support import (
     wait_for_metric,
 )
 from tests.e2e.conditions.testbed import Faults, Testbed
-from tests.e2e.deploy.prometheus_support import alerts
+from tests.e2e.deploy.prometheus_support import DEPLOY, JOB, alerts
 from tests.e2e.metrics.scrape_support import scrape
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli
@@ -229,6 +230,34 @@ def test_all_members_are_down(trial: Trial) -> None:
     trial.persists()
     cluster.start()
     trial.has_ended()
+
+
+@fires("MemberMissing critical", "MemberCutOff warning")
+def test_a_member_is_down_and_no_target(trial: Trial) -> None:
+    cluster = trial.start(3, STABLE_LEADER)
+    lost = cluster.followers()[0]
+    lost.kill9()
+    del trial.targets[Target(lost.name)]
+    for each in cluster.serving():
+        wait_for_metric(each.client_port, LINKS, 1)
+    trial.has_begun()
+    wait_for_heartbeats(ports(*cluster.serving()))
+    trial.persists(finding=f"{lost.name} is down")
+    cluster.restart(lost)
+    trial.targets[Target(lost.name)] = lost.client_port
+    assert labels(trial.has_ended(), "MemberMissing", "peer") == {lost.name}
+
+
+@fires("ClusterMissing critical")
+def test_no_member_is_a_target(trial: Trial, tmp_path: Path) -> None:
+    (rule,) = re.findall(r"```yaml\n(- \{record: .*)", (DEPLOY.parent / "docs/operations/alerts.md").read_text())
+    (tmp_path / "own.yaml").write_text(f"groups:\n- name: own\n  rules:\n  {rule}\n")
+    trial.rule_files.insert(0, tmp_path / "own.yaml")
+    trial.start(1)
+    targets, trial.targets = trial.targets, {}
+    trial.persists()
+    trial.targets = targets
+    assert labels(trial.has_ended(), "ClusterMissing", "job") == {JOB}
 
 
 @fires("NoLeader critical", "MemberCutOff warning", "LinkDown warning")

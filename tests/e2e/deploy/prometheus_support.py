@@ -37,6 +37,8 @@ OF_PROMETHEUS_CLIENT = {
     "process_resident_memory_bytes",
     "process_start_time_seconds",
 }
+EXPECTED = {"job:cluster:expected", "instance:backup:expected"}
+"""The Helm chart records these, or an operator."""
 
 
 def tool(name: str) -> str:
@@ -93,7 +95,7 @@ def names_in(query: str) -> set[str]:
 
 def known_names() -> set[str]:
     """Every series that a member or the backup service exports, and those that the rules record."""
-    names = OF_PROMETHEUS_CLIENT | set(records()) | {family.name for family in OF_BACKUPS}
+    names = OF_PROMETHEUS_CLIENT | EXPECTED | set(records()) | {family.name for family in OF_BACKUPS}
     for name, family in BY_NAME.items():
         suffixes = ("_bucket", "_sum", "_count") if family.kind is Kind.HISTOGRAM else ("",)
         names |= {name + suffix for suffix in suffixes}

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e.deploy.helm_support import EVERY_POD, MONITORED, NAME, NAMESPACE, Objects, render, selects
-from tests.e2e.deploy.prometheus_support import dashboard, names_in, rules, tool
+from tests.e2e.deploy.helm_support import EVERY_POD, MONITORED, NAME, NAMESPACE, Object, Objects, render, selects
+from tests.e2e.deploy.prometheus_support import EXPECTED, dashboard, names_in, rules, tool
 
 VALUES = EVERY_POD + MONITORED
+OPEN = "--set=auth.rbac.allowNoneAuthentication=true"
 OF_MEMBERS = re.compile(".*(etcd|raftkv).*")
 
 
@@ -28,6 +29,10 @@ def jobs(objects: Objects) -> dict[str, str]:
     return found
 
 
+def rules_of(objects: Objects) -> list[Object]:
+    return [rule for group in objects.one("PrometheusRule")["spec"]["groups"] for rule in group["rules"]]
+
+
 @pytest.mark.parametrize("name", ["kv", "etcd", "raftkv"])
 def test_only_the_members_job_counts_as_a_cluster(name: str) -> None:
     found = jobs(render(f"{VALUES}fullnameOverride: {name}"))
@@ -38,12 +43,35 @@ def test_only_the_members_job_counts_as_a_cluster(name: str) -> None:
 def test_rules_select_only_the_jobs_of_their_release() -> None:
     objects = render(VALUES)
     own = 'job=~"{raftkv}|{backup}"'.format_map(jobs(objects))
-    scoped = [rule for group in objects.one("PrometheusRule")["spec"]["groups"] for rule in group["rules"]]
+    scoped = [rule for rule in rules_of(objects) if rule.get("record") not in EXPECTED]
     for rule, original in zip(scoped, rules(), strict=True):
+        if "alert" in original:
+            original["labels"]["namespace"] = NAMESPACE
         assert rule | {"expr": rule["expr"].replace(f"{{{own}}}", "").replace(f"{own}, ", "")} == original
         rest = re.sub(rf"[\w:]+\{{{re.escape(own)}", "{", rule["expr"])
         assert not names_in(rest), rule["expr"]
         assert not re.search(r"\bup\b", rest), rule["expr"]
+
+
+@pytest.mark.parametrize("program", ["helm", "helm3"])
+def test_every_alert_has_the_namespace_of_the_release_unless_it_names_one(program: str) -> None:
+    own = [
+        {"alert": "Plain", "expr": "vector(1)"},
+        {"alert": "Labelled", "expr": "vector(1)", "labels": {"team": "a"}},
+        {"alert": "Elsewhere", "expr": "vector(1)", "labels": {"namespace": "apps"}},
+        {"record": "job:own:one", "expr": "vector(1)"},
+    ]
+    rule = {"enabled": True, "namespace": "monitoring", "rules": own}
+    values = {"metrics": {"podMonitor": {"enabled": True}, "prometheusRule": rule}}
+    *shipped, plain, labelled, elsewhere, record = rules_of(render(json.dumps(values), OPEN, program=program))
+    assert {each["labels"]["namespace"] for each in (*shipped, plain) if "alert" in each} == {NAMESPACE}
+    assert labelled["labels"] == {"team": "a", "namespace": NAMESPACE}
+    assert [elsewhere, record] == own[2:]
+
+
+def test_rules_do_not_depend_on_the_size() -> None:
+    """`kubectl scale` changes it without Helm."""
+    assert rules_of(render(f"{VALUES}replicaCount: 1", OPEN)) == rules_of(render(f"{VALUES}replicaCount: 5", OPEN))
 
 
 def test_promtool_can_read_the_rules(tmp_path: Path) -> None:

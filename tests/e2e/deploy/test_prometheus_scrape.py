@@ -33,6 +33,8 @@ ACTIVE_ALARMS = "count by (alarm_type) (etcd_debugging_server_alarms == 1)"
 POD = b"/registry/pods/default/web"
 OF_CLOSED_PORTS = "instance_cause:raftkv_peer_not_serving:unscraped"
 """This series exists only while a member is out. `test_not_serving.py` fires its alerts with real members."""
+OF_INSTALLS = "job:cluster:installing"
+"""And this one only before a cluster's first start, as in `tests/e2e/alerts/test_chart.py`."""
 
 
 class Load:
@@ -195,7 +197,7 @@ def test_every_query_of_the_dashboard(prometheus: Prometheus) -> None:
 
 
 def test_every_recording_rule_returns_data(prometheus: Prometheus) -> None:
-    check_all(prometheus, {name: name for name in records() if name != OF_CLOSED_PORTS})
+    check_all(prometheus, {name: name for name in records() if name not in (OF_CLOSED_PORTS, OF_INSTALLS)})
 
 
 def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:

@@ -57,6 +57,11 @@ groups:
             group by (job, server_id) (label_replace(etcd_network_known_peers{job=~"RELEASE_JOBS"} == 1, "server_id", "$1", "Remote", "(.*)"))
             unless on (job, server_id) etcd_server_id{job=~"RELEASE_JOBS"})
           or 0 * group by (job) (etcd_network_known_peers{job=~"RELEASE_JOBS"})
+      # The first ten minutes of an install, until a member has data and so an id. Its pods wait for the last of them.
+      - record: job:cluster:installing
+        expr: >-
+          job:cluster:expected{job=~"RELEASE_JOBS"} unless last_over_time(job:cluster:expected{job=~"RELEASE_JOBS"}[1h] offset 10m)
+          unless on (job) last_over_time(etcd_server_id{job=~"RELEASE_JOBS"}[10m])
       # By the leader's count of what a member has not stored, or by its own of what it has not applied.
       - record: member:entries_behind
         expr: >-
@@ -89,16 +94,40 @@ groups:
     rules:
       # A target is no member if all members respond at other addresses: it was removed, or has moved.
       - alert: RaftkvMemberDown
-        expr: up{job=~"RELEASE_JOBS", job=~".*(etcd|raftkv).*"} == 0 unless on (job) job:members:unscraped{job=~"RELEASE_JOBS"} == 0
+        expr: up{job=~"RELEASE_JOBS", job=~".*(etcd|raftkv).*"} == 0 unless on (job) (job:members:unscraped{job=~"RELEASE_JOBS"} == 0 or job:cluster:installing{job=~"RELEASE_JOBS"})
         for: 3m
         labels: {severity: critical}
         annotations:
           summary: A member is down.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not responded to scrapes for three minutes."
           runbook: docs/operations/alerts.md#raftkvmemberdown
+      # A Pending pod has no address, and so no `up`: only its peers know of it. The last line leaves it to
+      # RaftkvMemberDown if failing targets account for all such members. A new pod may need minutes to get a node, a
+      # volume and its image.
+      - alert: RaftkvMemberMissing
+        expr: >-
+          max by (job, peer) (member:peer_link:up{job=~"RELEASE_JOBS"}) == 0
+          unless on (job, peer) label_replace(raftkv_member_info{job=~"RELEASE_JOBS"}, "peer", "$1", "member", "(.*)")
+          unless on (job) job:members:unscraped{job=~"RELEASE_JOBS"} <= count by (job) (up{job=~"RELEASE_JOBS"} == 0)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: A member is down, and Prometheus has fewer targets than the cluster has members.
+          description: >-
+            Neither Prometheus nor another member has reached {{ $labels.peer }} of {{ $labels.job }} for ten minutes. Its pod
+            may be Pending.
+          runbook: docs/operations/alerts.md#raftkvmembermissing
+      - alert: RaftkvClusterMissing
+        expr: job:cluster:expected{job=~"RELEASE_JOBS"} unless on (job) up{job=~"RELEASE_JOBS"}
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus finds no member of a cluster.
+          description: "{{ $labels.job }} has had no target for ten minutes. All of its pods may be Pending."
+          runbook: docs/operations/alerts.md#raftkvclustermissing
       # Where etcd exits, raftkv stays up. So this waits as long as RaftkvMemberDown.
       - alert: RaftkvMemberNotServing
-        expr: raftkv_serving{job=~"RELEASE_JOBS"} == 0 or instance_cause:raftkv_peer_not_serving:unscraped{job=~"RELEASE_JOBS"}
+        expr: (raftkv_serving{job=~"RELEASE_JOBS"} == 0 unless on (job) job:cluster:installing{job=~"RELEASE_JOBS"}) or instance_cause:raftkv_peer_not_serving:unscraped{job=~"RELEASE_JOBS"}
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -111,6 +140,7 @@ groups:
       - alert: RaftkvQuorumLost
         expr: >-
           (max by (job) (raftkv_voters_serving{job=~"RELEASE_JOBS"} / raftkv_voters{job=~"RELEASE_JOBS"}) or avg by (job) (instance:up:and_serving{job=~"RELEASE_JOBS"})) <= 0.5
+          unless job:cluster:installing{job=~"RELEASE_JOBS"}
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -331,6 +361,7 @@ groups:
           description: "No snapshot of {{ $labels.job }} was saved in the last 26 hours, and no backup service of it responds."
           runbook: docs/operations/alerts.md#raftkvbackupmissing
       # The second part is for a service that has left service discovery, unless it has come back at another address.
+      # The third is for one that has never started.
       - alert: RaftkvBackupBehind
         expr: >-
           (instance:raftkv_backup_confirmed:age_seconds{job=~"RELEASE_JOBS"} > 300
@@ -338,11 +369,12 @@ groups:
               <= 300 + max by (job, instance) (last_over_time(raftkv_backup_interval_seconds{job=~"RELEASE_JOBS"}[2d])))
           or max by (job, instance) (last_over_time(raftkv_backup_info{job=~"RELEASE_JOBS"}[1d])
             unless on (cluster_id, target) raftkv_backup_info{job=~"RELEASE_JOBS"} unless on (job, instance) up{job=~"RELEASE_JOBS"})
+          or on (job) (instance:backup:expected{job=~"RELEASE_JOBS"} unless on (job) instance:raftkv_backup_confirmed:age_seconds{job=~"RELEASE_JOBS"})
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: A scheduled backup has stopped.
-          description: "{{ $labels.instance }} is a quarter of an hour late with its next write, or no longer responds."
+          description: "{{ $labels.instance }} is a quarter of an hour late with its next write, or does not respond."
           runbook: docs/operations/alerts.md#raftkvbackupbehind
       - alert: RaftkvBackupUnverified
         expr: >-

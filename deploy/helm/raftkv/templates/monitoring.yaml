@@ -2,9 +2,9 @@
 {{- $path := printf "%s/%s" .Release.Namespace (include "raftkv.name" .) }}
 {{- /* The rules take every job with raftkv or etcd in its name for a cluster's. Capitals hide those, and keep it unique. */}}
 {{- $jobs := dict "" (printf "raftkv/%s" $path) }}
-{{- $backupJob := printf "backup/%s" $path | replace "raftkv" "Raftkv" | replace "etcd" "Etcd" }}
+{{- $backupInstance := printf "%s-backup" (include "raftkv.name" .) }}
 {{- if .Values.backup.enabled }}
-{{- $_ := set $jobs "backup" $backupJob }}
+{{- $_ := set $jobs "backup" (printf "backup/%s" $path | replace "raftkv" "Raftkv" | replace "etcd" "Etcd") }}
 {{- end }}
 
 {{- $monitor := $metrics.podMonitor }}
@@ -31,7 +31,7 @@ spec:
         - {action: replace, targetLabel: job, replacement: {{ quote $job }}}
         # A name that outlives the pod, since some alerts look back over days.
         {{- if $role }}
-        - {action: replace, targetLabel: instance, replacement: {{ include "raftkv.name" $ }}-{{ $role }}}
+        - {action: replace, targetLabel: instance, replacement: {{ $backupInstance }}}
         {{- else }}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
         {{- end }}
@@ -49,9 +49,23 @@ metadata:
   {{- include "raftkv.metadata" (dict "root" . "namespace" $rule.namespace "labels" $rule.additionalLabels) | nindent 2 }}
 spec:
   {{- /* Only this release's jobs, or each release would repeat the alerts of all others. */}}
-  {{- $groups := (.Files.Get "files/rules.yaml" | replace "RELEASE_JOBS" (printf "%s|%s" (get $jobs "") $backupJob) | fromYaml).groups }}
+  {{- $groups := (.Files.Get "files/rules.yaml" | replace "RELEASE_JOBS" (list (get $jobs "") $jobs.backup | compact | join "|") | fromYaml).groups }}
+  {{- /* A Pending pod is no target, so the rules must be told which jobs should have one. */}}
+  {{- $expected := list (dict "record" "job:cluster:expected" "expr" "vector(1)" "labels" (dict "job" (get $jobs ""))) }}
+  {{- with $jobs.backup }}
+  {{- $expected = append $expected (dict "record" "instance:backup:expected" "expr" "vector(1)" "labels" (dict "job" . "instance" $backupInstance)) }}
+  {{- end }}
+  {{- $groups = prepend $groups (dict "name" "raftkv.expected" "rules" $expected) }}
   {{- with $rule.rules }}
-  {{- $groups = append $groups (dict "name" "raftkv.extra" "rules" .) }}
+  {{- $groups = append $groups (dict "name" "raftkv.extra" "rules" (deepCopy .)) }}
+  {{- end }}
+  {{- /* An AlertmanagerConfig gets only the alerts of its namespace, and a query that aggregates drops that label. */}}
+  {{- range $groups }}
+  {{- range .rules }}
+  {{- if .alert }}
+  {{- $_ := set . "labels" (merge (.labels | default dict) (dict "namespace" $.Release.Namespace)) }}
+  {{- end }}
+  {{- end }}
   {{- end }}
   groups:
     {{- toYaml $groups | nindent 4 }}
