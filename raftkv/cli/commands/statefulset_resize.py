@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from raftkv.client import Client
     from raftkv.tools.statefulset.plan import View
 
-_RESUME = "Nothing was changed. Run the same command again"
+_RESUME = "Run the same command again"
 _HOOK_FLAGS = ("release-hash", "template-hash", "claim-hash", "restored-from")
 
 
@@ -47,7 +47,7 @@ def resize(session: Session) -> None:
             if args["hook"]:
                 (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
             else:
-                _report(session, hooks.before_scaling(args["wait"]), size, args["output"])
+                _report(session, hooks.check_scaling(args["wait"]), size, args["output"])
     except Stopped:
         raise StartError("interrupted", _RESUME) from None
 

@@ -5,6 +5,7 @@ Neither changes the members. The pods do that (`resize.py`), so they also follow
 
 from __future__ import annotations
 
+import secrets
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -21,9 +22,7 @@ from raftkv.tools.statefulset.plan import (
     check_complete,
     check_resize,
     check_rolling_update,
-    check_shrink,
-    earlier_claims,
-    still_rolling,
+    earlier_claims_error,
 )
 from raftkv.tools.statefulset.pods import MAX_SIZE, restore_token
 from raftkv.tools.statefulset.view import NoQuorum, login_needed
@@ -40,6 +39,8 @@ T = TypeVar("T")
 POLL_S: Final = 1.0
 PATIENCE_S: Final = 60.0
 """How long an unsafe change is delayed before it is rejected: a pod that is only restarting returns within this."""
+_TOLERATES_ONE: Final = 3
+"""The smallest cluster that keeps its quorum while a pod restarts."""
 _STALLED: Final = 0.75
 """A rolling update that replaces no pod for this part of the hook's patience is stuck, and may be repaired."""
 
@@ -71,25 +72,25 @@ class Hooks:
         self._notify = notify
         self._unsettled_since_s: dict[int, float] = {}
         """When each number of unsettled pods was first seen."""
+        self._question = secrets.token_hex(8)
 
     def before(self, wait_s: float) -> None:
         """Raises StartError if the change is unsafe."""
         patience_s = min(wait_s, PATIENCE_S)
         self._repeat(partial(self._check_change, _STALLED * patience_s), patience_s, "No member was changed")
 
-    def before_scaling(self, wait_s: float) -> View:
+    def check_scaling(self, wait_s: float) -> View:
         """For a change of `replicas` alone, without Helm. Raises StartError if it is unsafe."""
 
         def check() -> View:
-            self._kubernetes.replicas()  # or the pods could not follow
-            check_resize(view := self._look(), self._wanted.size)
+            self._check_resize(view := self._look())
             return view
 
         return self._repeat(check, min(wait_s, PATIENCE_S), "No member was changed")
 
     def after(self, wait_s: float) -> None:
         """Returns when the cluster is as the values describe it. Raises StartError."""
-        view = self._repeat(self._completed, wait_s, "The pods go on by themselves; to wait again, repeat the upgrade")
+        view = self._repeat(self._completed, wait_s, "Then repeat the upgrade, which waits again")
         size = self._wanted.size
         down = [ordinal for ordinal in range(size) if ordinal not in view.up]
         members = "1 voting member" if size == 1 else f"{size} voting members"
@@ -136,18 +137,55 @@ class Hooks:
         self._check_restored(view)
         check_addresses(view)
         if wanted.size != release.size:
-            check_shrink(view, release, wanted.size, wanted.template_hash)
-            check_resize(view, wanted.size)
+            self._check_no_restart_while_leaving(view, release, stalled_s)
+            self._check_resize(view)
         if release.template_hash != wanted.template_hash:
             check_rolling_update(view, wanted.size)
             self._check_not_rolling(release, stalled_s)
         self._notify("The StatefulSet can be changed now.")
 
+    def _check_resize(self, view: View) -> None:
+        check_resize(view, self._wanted.size)
+        if not view.loses_voters(self._wanted.size):
+            return
+        # Only the pods know whether they reach the API and have the right password.
+        record = self._kubernetes.record()
+        if record.question != self._question:
+            self._kubernetes.ask(self._question)
+            record = record._replace(answers={})
+        for ordinal, obstacle in record.answers.items():
+            if obstacle:
+                self._question = secrets.token_hex(8)
+                raise NotYet(f"{self._pods.name(ordinal)} could not remove a member", obstacle)
+        if silent := sorted(view.up - record.answers.keys()):
+            raise NotYet(
+                "the pods have not confirmed that they can remove members",
+                "They need the Kubernetes API, and this release's image and its chart or manifests. If they lack the "
+                f"latter, upgrade at the present size first. See why: kubectl logs {self._pods.name(silent[0])}",
+            )
+
+    def _check_no_restart_while_leaving(self, view: View, release: Release, stalled_s: float) -> None:
+        """Voters can leave only during their grace period, and only while those that stay have a quorum."""
+        size = self._wanted.size
+        if size >= _TOLERATES_ONE or not view.loses_voters(size):
+            return
+        if release.template_hash != self._wanted.template_hash:
+            raise StartError(
+                "this change both removes members and restarts the others, which could lose the quorum",
+                f"Nothing was changed. Make it with replicaCount={release.size} first, and then set it to {size}. For "
+                "a rollback, change replicaCount first",
+            )
+        if release.outdated_replicas:
+            self._check_not_rolling(release, stalled_s)
+
     def _check_not_rolling(self, release: Release, stalled_s: float) -> None:
         """A new rolling update starts at the last pod, even if the one in progress has just stopped another."""
         since_s = self._unsettled_since_s.setdefault(release.unsettled_replicas, time.monotonic())
         if release.unsettled_replicas and time.monotonic() - since_s < stalled_s:
-            raise still_rolling(self._pods)
+            raise NotYet(
+                "Kubernetes is still restarting the pods",
+                f"Wait for it: kubectl rollout status statefulset/{self._pods.statefulset}",
+            )
 
     def _check_name(self) -> None:
         if names := self._kubernetes.names_of(self._wanted.release_hash):
@@ -194,7 +232,7 @@ class Hooks:
 
     def _why_no_quorum(self, release: Release, failure: NoQuorum) -> NotYet:
         if not release.has_served and (found := self._kubernetes.earlier_claims(range(self._wanted.size, MAX_SIZE))):
-            return earlier_claims(self._pods, found)
+            return earlier_claims_error(self._pods, found)
         if self._wanted.restored_from and not release.has_served:
             logs = f"kubectl logs -l app.kubernetes.io/name={self._pods.statefulset}-restore"
             return NotYet(failure.text, f"{failure.hint}. For the restore: {logs}")

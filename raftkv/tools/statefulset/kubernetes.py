@@ -8,11 +8,12 @@ from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlencode
 
 from raftkv.errors import StartError
 from raftkv.tools.statefulset.plan import NotYet, Release
+from raftkv.tools.statefulset.pods import MAX_SIZE
 from raftkv.version import USER_AGENT
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_S: Final = 5.0
 _STATE: Final = "ETCD_INITIAL_CLUSTER_STATE"
 _RELEASE_LABEL: Final = "raftkv/release-hash"
+_QUESTION: Final = "raftkv/can-leave"
 
 
 class NoServiceAccount(StartError):
@@ -32,6 +34,16 @@ class NoServiceAccount(StartError):
 
 class ApiUnreachable(NotYet):
     """The API server has not responded, or has a problem of its own."""
+
+
+class Record(NamedTuple):
+    """What pods and hooks have written to the ConfigMap."""
+
+    has_served: bool
+    question: str
+    """A random text, with which a hook asks whether the pods could remove members now. Empty if none has."""
+    answers: Mapping[int, str]
+    """To that question, by ordinal: why the pod could not, or nothing."""
 
 
 class Kubernetes:
@@ -93,16 +105,37 @@ class Kubernetes:
         query = urlencode({"labelSelector": f"{_RELEASE_LABEL}={release_hash}"})
         return [each["metadata"]["name"] for each in self._call("GET", f"{self._statefulsets}?{query}")["items"]]
 
+    def claim(self, ordinal: int) -> Any:
+        """Empty if it does not exist."""
+        return self._call("GET", f"{self._claims}/{self._pods.claim(ordinal)}")
+
     def earlier_claims(self, ordinals: Iterable[int]) -> list[int]:
         """Those whose claim has a volume, and is older than the ConfigMap, which records any later cluster."""
         installed = self._call("GET", self._configmap).get("metadata", {}).get("creationTimestamp")
-        claims = {each: self._call("GET", f"{self._claims}/{self._pods.claim(each)}") for each in ordinals}
+        claims = {each: self.claim(each) for each in ordinals}
         return [
             ordinal
             for ordinal, claim in claims.items()
             if claim.get("spec", {}).get("volumeName")
             and (installed is None or claim["metadata"]["creationTimestamp"] < installed)  # both are UTC
         ]
+
+    def record(self) -> Record:
+        configmap = self._call("GET", self._configmap)
+        notes = configmap.get("metadata", {}).get("annotations", {})
+        question = notes.get(_QUESTION, "")
+        parts = {each: notes.get(f"{_QUESTION}-{each}", "").partition(":") for each in range(MAX_SIZE)}
+        answers = {each: obstacle for each, (asked, _, obstacle) in parts.items() if asked and asked == question}
+        return Record(configmap.get("data", {}).get(_STATE) == "existing", question, answers)
+
+    def ask(self, question: str) -> None:
+        self._annotate(_QUESTION, question)
+
+    def answer(self, ordinal: int, question: str, obstacle: str) -> None:
+        self._annotate(f"{_QUESTION}-{ordinal}", f"{question}:{obstacle}")
+
+    def _annotate(self, key: str, value: str) -> None:
+        self._call("PATCH", self._configmap, {"metadata": {"annotations": {key: value}}})
 
     def record_has_served(self) -> None:
         """From now on pods with empty volumes never found a cluster. The chart has no such key, so upgrades keep it."""

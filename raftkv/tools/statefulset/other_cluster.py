@@ -27,7 +27,7 @@ class OtherCluster(StartError):
 
 
 def recorded(config: Config) -> list[str]:
-    """The peer URLs that `check` needs a response from."""
+    """The peer URLs at which another leader was seen."""
     return read_checked(_record(config)) or []
 
 
@@ -35,11 +35,15 @@ def forget(config: Config) -> None:
     _record(config).unlink(missing_ok=True)
 
 
-def check(config: Config, pods: Pods, cluster_id: int, responses: Responses) -> None:
-    """`cluster_id`: that of this pod's data. Raises OtherCluster and OSError."""
-    cleared = {url for url, each in responses.items() if each == TEXT_NO_DATA}
-    cleared |= {url for url, each in views(responses).items() if each.cluster_id == cluster_id}
-    others = sorted({*recorded(config), *leaders(responses)} - cleared)
+def check(config: Config, pods: Pods, cluster_id: int, member_id: int, responses: Responses) -> None:
+    """The ids are those of this pod's data. Raises OtherCluster and OSError."""
+    same_id = {url: each for url, each in views(responses).items() if each.cluster_id == cluster_id}
+    # Two clusters that were founded at the same size have the same id, but neither knows the other's later members.
+    ours = {url for url, view in same_id.items() if member_id in {*view.removed, *(each.ID for each in view.members)}}
+    if not ours.isdisjoint(leaders(responses)):
+        ours |= same_id.keys()  # a deposed leader may not have heard of this member yet
+    emptied = {url for url, each in responses.items() if each == TEXT_NO_DATA}
+    others = sorted({*recorded(config), *leaders(responses)} - ours - emptied)
     if not others:
         forget(config)
         return
@@ -49,8 +53,8 @@ def check(config: Config, pods: Pods, cluster_id: int, responses: Responses) -> 
     other = others[0] if ordinal is None else pods.name(ordinal)
     raise OtherCluster(
         f"this pod has the data of cluster {cluster_id:x}, but {other} has led a different cluster",
-        "Nothing was changed. Decide which data to keep. For each pod of the other cluster, run `kubectl delete "
-        "pvc/data-POD pod/POD`, and let it start again: it then joins the one that you keep",
+        "Nothing was changed. Decide which of the two to keep. For each pod with the data that you do not want, run "
+        "`kubectl delete pvc/data-POD pod/POD`. The new pods then join the cluster that you keep",
     )
 
 

@@ -39,6 +39,9 @@ class View(NamedTuple):
     def surplus(self, size: int) -> list[int]:
         return [ordinal for ordinal in sorted(self.members) if ordinal >= size]
 
+    def loses_voters(self, size: int) -> bool:
+        return not self.voters.isdisjoint(self.surplus(size))
+
     @property
     def voters(self) -> set[int]:
         return {ordinal for ordinal, each in self.members.items() if not each.is_learner}
@@ -84,8 +87,7 @@ def next_to_leave(view: View, size: int) -> int | None:
 
 def check_resize(view: View, size: int) -> None:
     """Raises StartError unless all members that stay are up, so that the change leaves the cluster no weaker."""
-    loses_voters = not view.voters.isdisjoint(view.surplus(size))
-    if not loses_voters and not view.missing(size):
+    if not view.loses_voters(size) and not view.missing(size):
         return
     _check_no_strangers(view)
     if down := sorted(ordinal for ordinal in view.voters - view.up if ordinal < size):
@@ -93,32 +95,11 @@ def check_resize(view: View, size: int) -> None:
             f"the size can change only while all members that stay are up, and {view.names(down)} cannot be reached",
             f"Repair that first. See why: kubectl describe pod {view.pods.name(down[0])}",
         )
-    if loses_voters:
+    if view.loses_voters(size):
         _check_voting(view, size)
 
 
-def check_shrink(view: View, release: Release, size: int, template_hash: str) -> None:
-    """Raises StartError if voters would leave during a rolling update. They have only their grace period, in which a
-    pod that stays must not be down for a new image."""
-    if view.voters.isdisjoint(view.surplus(size)):
-        return
-    if release.template_hash != template_hash:
-        raise StartError(
-            "this change both removes members and restarts the others, which could lose the quorum",
-            f"Nothing was changed. Make it with replicaCount={release.size} first, and then set it to {size}. For a "
-            "rollback, change replicaCount first",
-        )
-    if release.outdated_replicas:
-        raise still_rolling(view.pods)
-
-
-def still_rolling(pods: Pods) -> NotYet:
-    return NotYet(
-        "Kubernetes is still restarting the pods", f"Wait for it: kubectl rollout status statefulset/{pods.statefulset}"
-    )
-
-
-def earlier_claims(pods: Pods, ordinals: Sequence[int]) -> NotYet:
+def earlier_claims_error(pods: Pods, ordinals: Sequence[int]) -> NotYet:
     claims = " ".join(map(pods.claim, ordinals))
     return NotYet(
         f"no cluster is founded, because an earlier install may have left one on these claims: {claims}",

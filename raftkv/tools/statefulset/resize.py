@@ -12,14 +12,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client import Client, NotFound
+from raftkv.client import Client, EtcdError, NotFound, PermissionDenied
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.tools.statefulset.peers import leaders, views
 from raftkv.tools.statefulset.plan import next_to_leave
 from raftkv.tools.statefulset.pods import MAX_SIZE
-from raftkv.tools.statefulset.view import look
+from raftkv.tools.statefulset.view import login_needed, look
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,6 +33,10 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 2.0
+
+
+def explain(failure: Exception) -> str:
+    return str(login_needed(failure) if isinstance(failure, PermissionDenied) else failure)
 
 
 class Resize:
@@ -59,8 +63,17 @@ class Resize:
 
     def leave(self) -> None:
         """For a pod that stops. Returns when it is no member, or is to stay one."""
-        if 0 < self._kubernetes.replicas() <= self._ordinal:
+        if 0 < self._kubernetes.replicas() <= self._ordinal:  # the scale-down may have been taken back
             self._remove_surplus(until_left=True)
+
+    def obstacle(self) -> str:
+        """Why this pod could not change the members. Empty if it could."""
+        try:
+            with self._connect([self._client_url(self._pods.peer_url(self._ordinal))]) as client:
+                client.auth.users()  # changes nothing, but needs root too
+        except (StartError, EtcdError) as failure:
+            return explain(failure)
+        return ""
 
     def _ordinals(self, response: peer_pb2.MembersResponse) -> set[int]:
         return {ordinal for each in response.members if (ordinal := self._pods.ordinal_at(each.peerURLs)) is not None}
@@ -72,7 +85,10 @@ class Resize:
 
     def _remove_surplus(self, *, until_left: bool = False) -> None:
         endpoints = [self._client_url(self._pods.peer_url(each)) for each in sorted({0, self._ordinal})]
-        while self._ordinal in (view := look(self._pods, endpoints, self._connect)).members or not until_left:
+        while True:
+            view = look(self._pods, endpoints, self._connect)
+            if until_left and self._ordinal not in view.members:
+                return
             replicas = self._kubernetes.replicas()  # again, because members that hang have taken seconds
             ordinal = next_to_leave(view, replicas) if replicas else None
             if ordinal is None:
@@ -95,7 +111,7 @@ class Resize:
             client = Client(
                 endpoints,
                 user=None if root is None else "root",
-                password=None if root is None else replace(root).read(),
+                password=None if root is None else replace(root).read(),  # a copy has not cached it
                 ca=files.trusted_ca_file or None,
                 cert=files.cert_file or None,
                 key=files.key_file or None,

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import logging
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config.root_password import FILE_VARIABLE
 from raftkv.errors import UsageError
 from raftkv.server.security.tls import load_tls
+from raftkv.server.transport.protocol import TEXT_NO_DATA
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, is_directory
 from raftkv.tools.statefulset import other_cluster
 from raftkv.tools.statefulset.leftover import former_dir, ids_in, tidy_volume
-from raftkv.tools.statefulset.peers import ask_peers_and_leader
-from raftkv.tools.statefulset.plan import earlier_claims
+from raftkv.tools.statefulset.peers import ask_peers
+from raftkv.tools.statefulset.plan import NotYet, earlier_claims_error
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 
 if TYPE_CHECKING:
@@ -93,7 +95,7 @@ async def prepare(pod: Pod, config: Config, kubernetes: Kubernetes | None) -> di
     if "config-file" in config.given:  # the member would ignore the variables
         return {}
     try:
-        await _check_volume(pod, config)
+        await _check_volume(pod, config, kubernetes)
     except OSError as failure:  # the member can repair its data, or explain why not
         _log.warning("failed to check for the data of a former member", extra={"kv": {"reason": str(failure)}})
     may_found = pod.may_found and not exists(former_dir(config))
@@ -101,7 +103,7 @@ async def prepare(pod: Pod, config: Config, kubernetes: Kubernetes | None) -> di
     # Founders ask each other for data, but nobody can ask a claim without a pod.
     unasked = [each for each in range(MAX_SIZE) if each not in pod.members]
     if is_founding and kubernetes is not None and (found := kubernetes.earlier_claims(unasked)):
-        raise earlier_claims(pod.pods, found)
+        raise earlier_claims_error(pod.pods, found)
     if not pod.restore_from:
         return {} if may_found else EXISTING
     if pod.ordinal == 0:
@@ -114,14 +116,19 @@ async def prepare(pod: Pod, config: Config, kubernetes: Kubernetes | None) -> di
     return EXISTING
 
 
-async def _check_volume(pod: Pod, config: Config) -> None:
+async def _check_volume(pod: Pod, config: Config, kubernetes: Kubernetes | None) -> None:
     ids = ids_in(config.data_dir, config.wal_dir)
     if ids is None or config.force_new_cluster:
         other_cluster.forget(config)
         return
-    urls = {*pod.peer_urls, *other_cluster.recorded(config)}
-    responses = await ask_peers_and_leader(urls, load_tls(config).to_peers)
-    other_cluster.check(config, pod.pods, ids.cluster_id, responses)
+    # All that there may be, since MEMBERS does not follow `kubectl scale`.
+    ordinals = {pod.pods.peer_url(each): each for each in range(MAX_SIZE) if each != pod.ordinal}
+    responses = await ask_peers(ordinals, load_tls(config).to_peers)
+    for url in other_cluster.recorded(config):
+        with suppress(NotYet):  # without the API, the claim may still exist
+            if kubernetes is not None and url in ordinals and not kubernetes.claim(ordinals[url]):
+                responses[url] = TEXT_NO_DATA
+    other_cluster.check(config, pod.pods, ids.cluster_id, ids.member_id, responses)
     tidy_volume(config, ids, responses)
 
 

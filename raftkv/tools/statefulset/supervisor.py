@@ -11,10 +11,11 @@ import logging
 import signal
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client import EtcdError, PermissionDenied
+from raftkv.client import EtcdError
 from raftkv.errors import StartError
 from raftkv.server.security.tls import load_tls
 from raftkv.system.process_tree import start_bound_child
@@ -23,11 +24,10 @@ from raftkv.tools.statefulset import other_cluster
 from raftkv.tools.statefulset.kubernetes import TIMEOUT_S, ApiUnreachable
 from raftkv.tools.statefulset.peers import ask_peers_and_leader, views
 from raftkv.tools.statefulset.pods import MAX_SIZE
-from raftkv.tools.statefulset.resize import Resize
-from raftkv.tools.statefulset.view import login_needed
+from raftkv.tools.statefulset.resize import Resize, explain
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from raftkv.config import Config
     from raftkv.tools.statefulset.kubernetes import Kubernetes
@@ -57,8 +57,9 @@ class Supervisor:
         self._kubernetes = kubernetes
         self._tls = load_tls(config).to_peers
         self._replicas = 0
-        """At the last reading."""
-        self._has_recorded = False
+        """At the last poll."""
+        self._has_responded = False
+        """Whether the member had data, and responded, at the last poll."""
         self._reasons: dict[str, str] = {}
         """For each warning, the reason that was logged last."""
         self._failure: StartError | None = None
@@ -86,73 +87,69 @@ class Supervisor:
     # --- while the pod runs -------------------------------------------------------------------------------------------
 
     def _watch(self) -> None:
-        wait_s = 0.0
-        while not self._stopping.wait(wait_s):
-            wait_s = POLL_S
-            with self._reporting("cannot keep the members in step with the StatefulSet"):
-                responses = asyncio.run(ask_peers_and_leader(self._peer_urls(), self._tls))
-                own = views(responses).get(self._pod.pods.peer_url(self._pod.ordinal))
-                if own is None:
-                    wait_s = RETRY_S
-                elif not self._may_serve(own.cluster_id, responses):
-                    return
-                if self._kubernetes is not None:
-                    self._follow(self._kubernetes, responses, has_data=own is not None)
+        while self._failure is None:
+            self._attempt("cannot keep the members in step with the StatefulSet", self._poll)
+            if self._stopping.wait(POLL_S if self._has_responded else RETRY_S):
+                return
 
-    def _peer_urls(self) -> set[str]:
+    def _poll(self) -> None:
         pod = self._pod
+        own_url = pod.pods.peer_url(pod.ordinal)
         others = map(pod.pods.peer_url, range(min(self._replicas, MAX_SIZE))) if self._replicas else pod.peer_urls
-        return {pod.pods.peer_url(pod.ordinal), *others}
-
-    def _may_serve(self, cluster_id: int, responses: Responses) -> bool:
+        responses = asyncio.run(ask_peers_and_leader({own_url, *others}, self._tls))
+        own = views(responses).get(own_url)
+        self._has_responded = own is not None
         try:
-            other_cluster.check(self._config, self._pod.pods, cluster_id, responses)
+            if own is not None:
+                other_cluster.check(self._config, pod.pods, own.cluster_id, own.member_id, responses)
         except other_cluster.OtherCluster as failure:
             self._failure = failure
             self._member.terminate()
-        return self._failure is None
+            return
+        if self._kubernetes is not None:
+            self._follow(self._kubernetes, responses)
 
-    def _follow(self, kubernetes: Kubernetes, responses: Responses, *, has_data: bool) -> None:
-        self._replicas = kubernetes.replicas()
-        if has_data and self._replicas and not self._has_recorded:
-            with self._reporting("cannot record that the cluster exists"):
-                kubernetes.record_has_served()
-                self._has_recorded = True
-        Resize(self._pod, self._config, kubernetes).follow(self._replicas, responses)
+    def _follow(self, kubernetes: Kubernetes, responses: Responses) -> None:
+        self._replicas, resize = kubernetes.replicas(), Resize(self._pod, self._config, kubernetes)
+        if self._has_responded and self._replicas:
+            self._attempt("cannot update the ConfigMap", partial(self._update_record, kubernetes, resize))
+        resize.follow(self._replicas, responses)
 
-    @contextmanager
-    def _reporting(self, message: str) -> Iterator[None]:
-        """Logs a failure, unless it is the same as last time. The member runs on, and the next attempt may succeed."""
+    def _update_record(self, kubernetes: Kubernetes, resize: Resize) -> None:
+        record = kubernetes.record()
+        if not record.has_served:
+            kubernetes.record_has_served()
+        if record.question and self._pod.ordinal not in record.answers:
+            kubernetes.answer(self._pod.ordinal, record.question, resize.obstacle())
+
+    def _attempt(self, warning: str, work: Callable[[], None]) -> bool:
+        """Returns whether it has succeeded. A failure is logged unless it is the same as last time."""
         try:
-            yield
-        except Exception as failure:
-            reason = str(login_needed(failure) if isinstance(failure, PermissionDenied) else failure)
-            if self._reasons.get(message) != reason:
-                self._reasons[message] = reason
+            work()
+        except Exception as failure:  # the member runs on, and the next attempt may succeed
+            if self._reasons.get(warning) != (reason := explain(failure)):
+                self._reasons[warning] = reason
                 is_bug = not isinstance(failure, StartError | EtcdError | OSError)
-                _log.warning(message, exc_info=is_bug, extra={"kv": {"reason": reason}})
-        else:
-            self._reasons.pop(message, None)
+                _log.warning(warning, exc_info=is_bug, extra={"kv": {"reason": reason}})
+            return False
+        self._reasons.pop(warning, None)
+        return True
 
     # --- when it stops ------------------------------------------------------------------------------------------------
 
     def _stop(self) -> None:
-        with self._reporting("stopping without leaving the cluster"):
-            # Pod 0 is a member at every size, and an empty pod has no vote.
-            if self._kubernetes is not None and self._pod.ordinal and self._config.has_data():
-                self._leave(self._kubernetes)
+        self._attempt("stopping without leaving the cluster", self._leave)
         self._member.terminate()
 
-    def _leave(self, kubernetes: Kubernetes) -> None:
+    def _leave(self) -> None:
         """A member that cannot leave serves until the kubelet kills it, because the quorum may depend on it."""
-        if not 0 < _patiently_read_replicas(kubernetes) <= self._pod.ordinal:
+        # Pod 0 is a member at every size, and an empty pod has no vote.
+        if self._kubernetes is None or not self._pod.ordinal or not self._config.has_data():
             return
-        may_stop = False
-        while not may_stop:
-            with self._reporting("this pod is beyond the StatefulSet's replicas, but cannot leave yet"):
-                Resize(self._pod, self._config, kubernetes).leave()
-                may_stop = True
-            time.sleep(0 if may_stop else RETRY_S)
+        if 0 < _patiently_read_replicas(self._kubernetes) <= self._pod.ordinal:
+            leave = Resize(self._pod, self._config, self._kubernetes).leave
+            while not self._attempt("this pod is beyond the StatefulSet's replicas, but cannot leave yet", leave):
+                time.sleep(RETRY_S)
 
 
 def _patiently_read_replicas(kubernetes: Kubernetes) -> int:

@@ -58,6 +58,7 @@ def _is_up(member: Member, connect: Connect) -> bool:
 def login_needed(denial: PermissionDenied) -> StartError:
     return StartError(
         f"the cluster requires root's login: {denial}",
-        "The members' Secret, in the Helm chart auth.rbac.existingSecret, must have root's present password. To roll "
-        "back to values without it and the same replicaCount, add --no-hooks. By hand, add --user=root",
+        "The members' Secret, in the Helm chart auth.rbac.existingSecret, must have root's present password, and must "
+        "have existed when they started. To roll back to values without it and the same replicaCount, add --no-hooks. "
+        "By hand, also add --user=root",
     )

@@ -314,7 +314,11 @@ def test_a_hook_starts_without_the_release_and_may_touch_only_it(role: str, phas
         right = objects.one(kind, f"{NAME}-resize")["metadata"]["annotations"]
         assert set(events.split(",")) <= set(right["helm.sh/hook"].split(","))
         assert int(right["helm.sh/hook-weight"]) < int(job["helm.sh/hook-weight"])
-    assert rights(objects, role) == READING | {("delete", "statefulsets", NAME), ("list", "statefulsets", "*")}
+    assert rights(objects, role) == READING | {
+        ("delete", "statefulsets", NAME),
+        ("list", "statefulsets", "*"),
+        ("patch", "configmaps", NAME),
+    }
     assert (
         objects.one("Job", f"{NAME}-{role}")["spec"].get("activeDeadlineSeconds")
         == {"before": 300, "after": None}[phase]

@@ -36,8 +36,10 @@ class Api:
         """By ordinal."""
         self.installed = None
         """When the ConfigMap was created. None while there is none."""
+        self.annotations = {}
+        """Of the ConfigMap."""
         self.failure = None
-        """The status of all responses."""
+        """The status of all responses to pods."""
         self.requests = 0
         self._count_ready, self._on_delete = count_ready, on_delete
         self._seconds = itertools.count()
@@ -60,7 +62,8 @@ class Api:
         if path.startswith(_CLAIMS):
             return self.claims.get(int(path.removeprefix(_CLAIMS)))
         if path == _CONFIGMAP and self.installed:
-            return {"metadata": {"creationTimestamp": self.installed}, "data": dict(self.config_map)}
+            metadata = {"creationTimestamp": self.installed, "annotations": dict(self.annotations)}
+            return {"metadata": metadata, "data": dict(self.config_map)}
         if path != _STATEFULSET or (replicas := self.replicas) is None:
             return None
         counts = dict.fromkeys(("replicas", "updatedReplicas", "availableReplicas"), replicas)
@@ -74,20 +77,24 @@ class Api:
         api = self
 
         class Handler(BaseHTTPRequestHandler):
+            def failure(self):
+                return self.headers["Authorization"] == "Bearer pod" and api.failure
+
             def do_GET(self):
                 api.requests += 1
                 user = self.headers["Authorization"].removeprefix("Bearer ")
                 assert user in ("hook", "pod"), user
                 found = api._find(self.path, user == "hook")
-                self.send_response(api.failure or (HTTPStatus.OK if found else HTTPStatus.NOT_FOUND))
+                self.send_response(self.failure() or (HTTPStatus.OK if found else HTTPStatus.NOT_FOUND))
                 self.end_headers()
                 self.wfile.write(json.dumps(found).encode())
 
             def do_PATCH(self):
                 assert (self.path, self.headers["Content-Type"]) == (_CONFIGMAP, "application/merge-patch+json")
                 patch = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                if api.installed and not api.failure:
-                    api.config_map |= patch["data"]
+                if api.installed and not self.failure():
+                    api.config_map |= patch.get("data", {})
+                    api.annotations |= patch.get("metadata", {}).get("annotations", {})
                 self.do_GET()
 
             def do_DELETE(self):

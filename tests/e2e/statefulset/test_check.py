@@ -31,3 +31,13 @@ def test_it_fails_unless_it_reads_its_key_back_and_leaves_nothing(
                 run_raising(*command)
         with cluster.client() as client:
             assert client.count(prefix="") == 0
+
+
+def test_it_fails_for_a_member_that_is_down_but_not_for_a_pod_that_is_gone(tmp_path: Path) -> None:
+    with StatefulSet(tmp_path, 3) as cluster:
+        cluster.scale(3)
+        cluster.members()
+        assert run_raising("statefulset", "check", *cluster.flags(range(5)), "--command-timeout=60s") == 0
+        cluster.stop(2)
+        with pytest.raises(CommandError, match=f"{cluster.client_url(2)} does not serve"):
+            run_raising("statefulset", "check", *cluster.flags(range(3)))

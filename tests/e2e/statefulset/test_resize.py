@@ -15,8 +15,10 @@ from tests.e2e.statefulset.support import StatefulSet
 from tests.support.certificates import Authority
 from tests.support.cli import run_cli, run_raising
 from tests.support.patience import EXPIRES_S
+from tests.support.waiting import wait_until
 
 _EXPIRES = f"--command-timeout={EXPIRES_S}s"
+_ANSWER_EXPIRES_S = 3
 _NO_PODS = {"RAFTKV_STATEFULSET": "kv", "RAFTKV_PEER_URL": "http://127.0.0.1{ordinal}:1"}
 
 
@@ -46,7 +48,7 @@ def test_to_five_and_back_with_tls_and_a_password(new_release):
     )
 
 
-def test_the_first_hook_changes_no_member_and_keeps_a_shrink_from_a_rolling_update(new_release):
+def test_the_first_hook_changes_no_member_and_keeps_a_shrink_from_a_rolling_update(new_release, capsys):
     release = new_release()
     release.install(3)
     members = release.cluster.members()
@@ -55,12 +57,16 @@ def test_the_first_hook_changes_no_member_and_keeps_a_shrink_from_a_rolling_upda
     with pytest.raises(StartError, match="Make it with replicaCount=3 first"):
         release.before(1, template="second")
     release.cluster.api.statuses = [{"updatedReplicas": 2}]
-    with pytest.raises(StartError, match="still restarting the pods"):
-        release.before(1, wait_s=0)
+    release.before(1)
+    assert "Waiting: Kubernetes is still restarting the pods" in capsys.readouterr().out
     assert release.cluster.members() == members
 
     release.apply(5, schedulable=3)  # as with a bad image, whose rollback must pass
     release.before(3, template="second", wait_s=0)
+    cluster = release.cluster
+    cluster.start(3)
+    cluster.wait_ready()
+    release.before(3, template="second")  # also if one of the new pods has joined
 
 
 def test_a_member_that_is_down_blocks_only_unsafe_changes(new_release, capsys):
@@ -211,9 +217,31 @@ def test_by_hand(new_release, capsys):
     printed = capsys.readouterr()
     assert json.loads(printed.out) == {"size": 3, "joining": ["kv-1", "kv-2"], "leaving": []}
     assert "kubectl scale statefulset/kv --replicas=3" in printed.err
-    release.cluster.api.failure = 403
-    with pytest.raises(StartError, match="403 Forbidden"):
-        release.run(3, wait_s=0)
+
+
+def test_a_shrink_is_rejected_unless_the_pods_could_make_it(new_release):
+    release = new_release(password="secret")
+    release.install(3)
+    cluster = release.cluster
+    release.run(1)
+
+    cluster.api.failure = 503
+    for check in (release.before, release.run):
+        with pytest.raises(StartError, match="have not confirmed that they can remove members"):
+            check(1, wait_s=0)
+    cluster.api.failure = None
+
+    del cluster.config_map["ETCD_INITIAL_ROOT_PASSWORD_FILE"]
+    cluster.stop(2)
+    cluster.start(2)
+    cluster.wait_ready()
+
+    def names_the_reason():
+        with pytest.raises(StartError, match="No member was changed") as rejection:
+            release.run(1, wait_s=_ANSWER_EXPIRES_S)
+        return "kv-2 could not remove a member. the cluster requires root's login" in str(rejection.value)
+
+    wait_until("the check names the pod without a password", names_the_reason)
 
 
 def hook_before_install(api, monkeypatch, authority=None):

@@ -45,6 +45,8 @@ def test_one_member_founds_a_cluster_only_once(tmp_path):
         cluster.config_map["ETCD_INITIAL_CLUSTER"] = "other=http://127.0.0.1:1"
         cluster.scale(1)
         wait_until("the pod has recorded its cluster", lambda: cluster.config_map.get(STATE) == "existing")
+        del cluster.config_map[STATE]  # as `helm upgrade --force` does
+        wait_until("it has done so again", lambda: cluster.config_map.get(STATE) == "existing")
         cluster.lose_volume(0)
         cluster.wait_logged(0, "no member with data responds")
         assert cluster.probe(0, "/livez")
@@ -88,9 +90,12 @@ def test_claims_without_data_do_not_keep_a_cluster_from_being_founded(tmp_path):
         cluster.wait_ready()
 
 
-def two_clusters(cluster):
-    """Claim 0 has a cluster of its own, and claims 1 and 2 have the quorum of another, as 0.7.0 could leave them."""
-    install(cluster, 3)
+def two_clusters(cluster, founders=3):
+    """Claim 0 has a cluster of its own, and claims 1 and 2 have the quorum of another, as 0.7.0 could leave them. With
+    one founder, both have the same id."""
+    cluster.set_members(founders)
+    cluster.scale(3)
+    cluster.members()
     put(cluster, "old")
     cluster.uninstall()
     cluster.lose_volume(0)
@@ -99,9 +104,10 @@ def two_clusters(cluster):
     put(cluster, "new")
 
 
-def test_the_data_of_another_cluster_neither_serves_nor_is_set_aside(tmp_path):
+@pytest.mark.parametrize("founders", [1, 3])
+def test_the_data_of_another_cluster_neither_serves_nor_is_set_aside(tmp_path, founders):
     with StatefulSet(tmp_path) as cluster:
-        two_clusters(cluster)
+        two_clusters(cluster, founders)
         install(cluster, 3)
         for each in (1, 2):
             cluster.wait_logged(each, f"kv-0 {OTHER}")
@@ -126,15 +132,15 @@ def test_two_clusters_that_start_together_do_not_both_serve_on(tmp_path):
             cluster.send_signal(each, signal.SIGSTOP, to_member=False)
         cluster.send_signal(0, signal.SIGCONT)
         cluster.send_signal(0, signal.SIGSTOP, to_member=False)
-        with pytest.raises(StartError, match="belong to different clusters"):
+        with pytest.raises(StartError, match=r"was not read back|does not serve"):
             run_raising("statefulset", "check", *cluster.flags(range(3)))
 
-        for each in (1, 2):
-            cluster.send_signal(each, signal.SIGCONT)
-        for each in (1, 2):
-            cluster.wait_logged(each, f"kv-0 {OTHER}")
-        cluster.lose_volume(1, 2)
         cluster.send_signal(0, signal.SIGCONT)
+        cluster.wait_logged(0, OTHER, times=2)
+
+        cluster.stop(1, 2, kill=True)
+        cluster.scale(1)
+        cluster.lose_volume(1, 2)
         assert values(cluster) == {"new"}
 
 
@@ -167,6 +173,15 @@ def test_a_removed_member_joins_again_with_the_same_volume(tmp_path):
 
         wait_until("the former data is deleted", restart_deletes_it)
         assert cluster.log(1).count("set aside") == 1
+
+
+def test_the_first_pod_joins_again_although_members_lists_no_other(tmp_path):
+    with StatefulSet(tmp_path, 1) as cluster:
+        cluster.scale(3)
+        first_id = cluster.members()["kv-0"]
+        remove = ["member", "remove", f"{first_id:x}", *cluster.flags([1])]
+        wait_until("the members have been connected for a while", lambda: run_cli(remove).returncode == 0)
+        assert cluster.members()["kv-0"] != first_id
 
 
 def test_without_a_service_account_the_member_runs_and_says_so(tmp_path):

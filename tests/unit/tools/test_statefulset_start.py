@@ -16,7 +16,6 @@ from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.storage.wal import ORIGIN, Wal
 from raftkv.system.member_paths import MemberPaths
-from raftkv.tools.statefulset import peers as asking
 from raftkv.tools.statefulset.leftover import former_dir, was_removed
 from raftkv.tools.statefulset.start import EXISTING, Pod, prepare, settings
 
@@ -121,7 +120,7 @@ def peers(monkeypatch: pytest.MonkeyPatch) -> dict[str, MembersResponse]:
     async def ask_peers(urls: Collection[str], _tls: object) -> dict[str, MembersResponse | str]:
         return {each: responses.get(each, "down") for each in urls}
 
-    monkeypatch.setattr(asking, "ask_peers", ask_peers)
+    monkeypatch.setattr("raftkv.tools.statefulset.start.ask_peers", ask_peers)
     return responses
 
 
@@ -150,6 +149,15 @@ def test_a_pod_that_has_set_data_aside_never_founds_a_cluster(tmp_path: Path, pe
     assert [each.name for each in former_dir(config).glob("*/*")] == ["member"]
     peers.clear()
     assert start(config) == EXISTING
+
+
+def test_a_leader_with_the_same_cluster_id_must_know_this_member(tmp_path: Path, peers: dict) -> None:
+    config = with_data(tmp_path)
+    peers[url(0)] = view()
+    with pytest.raises(StartError, match="kv-0 has led a different cluster"):
+        start(config)
+    peers[url(1)] = view(member(OWN_ID), leader=11)  # so the first was deposed
+    assert start(config) == {}
 
 
 def test_a_leader_that_members_lacks_is_asked_too(tmp_path: Path, peers: dict) -> None:

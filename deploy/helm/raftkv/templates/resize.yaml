@@ -16,7 +16,8 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get, delete]}
   # To notice that the release has one under another name.
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get]}
+  # To ask the pods whether they can remove members.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get, patch]}
   {{- include "raftkv.claimsRule" . | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -41,8 +41,8 @@ _RESIZE: Final = Command(
         Flag("restored-from", "for --hook: what the data must have been restored from", TEXT, metavar="SOURCE"),
         OUTPUT,
     ),
-    """Run it in a pod before you scale the StatefulSet. It fails unless all members that stay are up. It changes no
-member: the pods do that when they see the new number.
+    """Run it in a pod before you scale the StatefulSet. It fails unless all members that stay are up, and
+the pods confirm that they could remove the others. It changes no member: they do that when they see the new number.
 
 The Helm chart runs it before and after each change, with --hook. Before, it also rejects a rolling update that would
 lose the quorum. Afterwards it waits until the members are those of the pods, and all vote.""",
@@ -76,7 +76,7 @@ The command waits for pod 0. If the cluster already serves, it does nothing and 
 _CHECK: Final = Command(
     "check",
     "",
-    "Write a key, read it back and delete it",
+    "Write a key, read it back from each member, and delete it",
     "statefulset_check:check",
     (*CONNECTION_FLAGS, PASSWORD_FILE),
     "`helm test` runs it. The key is new, starts with raftkv-check/, and expires if the command is killed.",
