@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from bench.gomodule import BuildError
+from bench.kubernetes.programs import VERSION
 from tests.e2e.kubeadm import control_plane, earlier, helm, helm_secure, scale, statefulset
 from tests.e2e.kubeadm.cluster import Cluster
 from tests.e2e.kubeadm.machines import Lab
@@ -41,6 +42,11 @@ def main():
     parser.add_argument(
         "--programs", type=Path, metavar="DIR", help="has Kubernetes' programs, coredns and helm (default: conda-forge)"
     )
+    parser.add_argument(
+        "--new-control-plane",
+        action="store_true",
+        help=f"run the API server, controller manager and scheduler of {VERSION} (built once, in up to an hour)",
+    )
     parser.add_argument("--no-build", action="store_true", help="use the images that are in build/test-images")
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.scenarios if name not in SCENARIOS]:
@@ -52,7 +58,7 @@ def main():
         sys.exit("make kubeadm cannot run: `make test-images` failed")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up as after Ctrl-C
     try:
-        supplies = gather(arguments.programs)
+        supplies = gather(arguments.programs, arguments.new_control_plane)
     except (BuildError, subprocess.CalledProcessError) as error:
         sys.exit(f"make kubeadm cannot run: a download or build failed: {error}")
     failed = [name for name in arguments.scenarios or SCENARIOS if not _passes(name, supplies)]
@@ -61,7 +67,7 @@ def main():
 
 
 def _passes(name, supplies):
-    print(f"{name}, with Kubernetes {supplies.version}", flush=True)
+    print(f"{name}, with the control plane {supplies.control_plane_version} and kubelets {supplies.version}", flush=True)
     logs, start = CACHE / "logs" / name, time.monotonic()
     with closing(Lab(supplies.rootfs, logs)) as lab:
         try:

@@ -90,6 +90,8 @@ class Cluster:
         node.write("/root/kubeadm.yaml", yaml.safe_dump_all([configuration, _KUBELET]))
         node.run(f"kubeadm init --config /root/kubeadm.yaml --skip-phases=addon {_PREFLIGHT}")
         node.run("install -D /etc/kubernetes/admin.conf /root/.kube/config")
+        version = json.loads(self.kubectl("get --raw /version"))["gitVersion"]
+        assert version == self.supplies.control_plane_version, version
         self._wait_until_ready(node)
         return node
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench import etcd
+from bench.kubernetes import programs as newest
 
 ROOT = Path(__file__).parents[3]
 CACHE = ROOT / "build" / "kubeadm"
@@ -24,7 +25,8 @@ _PACKAGES = "containerd,runc,containernetworking-plugins,iptables,conntrack,etht
 
 class Supplies(NamedTuple):
     version: str
-    """The Kubernetes version, such as v1.34.3."""
+    """Of kubeadm and the kubelets, such as v1.34.3."""
+    control_plane_version: str
     rootfs: Path
     images: dict[str, Path]
     """Name -> archive with the image NAME:local."""
@@ -46,7 +48,7 @@ def missing_requirement(programs):
     return f"{programs} lacks {', '.join(missing)}" if missing else None
 
 
-def gather(programs):
+def gather(programs, new_control_plane):
     CACHE.mkdir(parents=True, exist_ok=True)
     helm = (programs or _from_conda(f"helm-{HELM}", f"kubernetes-helm={HELM}")) / "helm"
     programs = programs or _from_conda(f"conda-{KUBERNETES}", f"kubernetes={KUBERNETES}", "coredns")
@@ -54,7 +56,11 @@ def gather(programs):
     rootfs = _once(f"rootfs-{version}", lambda target: _bootstrap_debian(target, programs))
     others = _once(f"images-{version}-etcd-{etcd.VERSION}", lambda target: _write_images(target, programs))
     archives = [*others.iterdir(), *(ROOT / "build" / "test-images").glob("*.tar")]
-    return Supplies(version, rootfs, {archive.stem: archive for archive in archives}, helm)
+    control_plane = version
+    if new_control_plane:  # these images take the place of the others, also under their tags
+        control_plane = f"v{newest.VERSION}"
+        archives += _once(f"control-plane-{control_plane}", _write_new_control_plane).iterdir()
+    return Supplies(version, control_plane, rootfs, {archive.stem: archive for archive in archives}, helm)
 
 
 def add_sources(image, sources, archive):
@@ -107,6 +113,12 @@ def _write_images(target, programs):
     _write_image(target / "etcd.tar", [etcd.build("etcd"), etcd.build("etcdctl")])
     for name in CONTROL_PLANE:
         _write_image(target / f"{name}.tar", [programs / name])
+
+
+def _write_new_control_plane(target):
+    target.mkdir()
+    for program in newest.build():
+        _write_image(target / f"{program.name}.tar", [program])
 
 
 def _write_image(archive, programs):
