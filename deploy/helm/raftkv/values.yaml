@@ -135,6 +135,7 @@ sidecars: []
 extraVolumes: []
 extraVolumeMounts: []
 updateStrategy:
+  # Or OnDelete. With rollingUpdate.partition, pods with a lower number keep their old template.
   type: RollingUpdate
 
 startupProbe:

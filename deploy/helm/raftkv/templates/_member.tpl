@@ -176,7 +176,7 @@ podAntiAffinity:
 {{- end }}
 {{- end }}
 
-{{/* It tells the hook whether the pods are about to restart. */}}
+{{/* It tells the hook whether the pods are about to restart. Another strategy may release those that were held back. */}}
 {{- define "raftkv.templateHash" -}}
-{{ include "raftkv.member" . | include "raftkv.hash" }}
+{{ printf "%s\nstrategy: %s %d" (include "raftkv.member" .) .Values.updateStrategy.type (int (.Values.updateStrategy.rollingUpdate).partition) | include "raftkv.hash" }}
 {{- end }}

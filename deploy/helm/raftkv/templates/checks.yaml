@@ -124,6 +124,13 @@
 {{- if and (include "raftkv.text" $values.pdb.minAvailable) (include "raftkv.text" $values.pdb.maxUnavailable) }}
 {{- $problems = append $problems "pdb.minAvailable and pdb.maxUnavailable are both set. Remove one of them" }}
 {{- end }}
+{{- $rolling := $values.updateStrategy.rollingUpdate | default dict }}
+{{- if not (has (include "raftkv.text" $rolling.maxUnavailable) (list "" "1")) }}
+{{- $problems = append $problems "updateStrategy.rollingUpdate.maxUnavailable must be 1, or a rollout could lose the quorum. Remove it" }}
+{{- end }}
+{{- if and $rolling.partition (eq $values.updateStrategy.type "OnDelete") }}
+{{- $problems = append $problems "updateStrategy.rollingUpdate.partition has no effect with the type OnDelete. Remove one of them" }}
+{{- end }}
 {{- if and $values.nodeAffinityPreset.type (not (and $values.nodeAffinityPreset.key $values.nodeAffinityPreset.values)) }}
 {{- $problems = append $problems "nodeAffinityPreset.type needs nodeAffinityPreset.key and nodeAffinityPreset.values" }}
 {{- end }}
