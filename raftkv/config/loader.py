@@ -25,7 +25,7 @@ from raftkv.config.compound import (
 from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.environment import file_named, read_environ, reject_ignored_variables
 from raftkv.config.flags import FlagLine, read_flags
-from raftkv.config.inputs import Given, Inputs, Notice
+from raftkv.config.inputs import SPELLINGS, Given, Inputs, Notice
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles, TracingConfig
 from raftkv.config.problems import Problems
 from raftkv.config.protection import reject_ignored
@@ -89,8 +89,7 @@ def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence
 
 def build_config(inputs: Inputs, unsupported: Unsupported = UNSUPPORTED) -> Config:
     """The second half of `load`: adds the built-in defaults, and validates the result."""
-    values = {name: setting.default_value() for name, setting in SETTINGS.items()}
-    values |= {name: given.value for name, given in inputs.values.items()}
+    values = _with_defaults(inputs)
     if "auto-compaction-on-quota" in inputs.values:
         values["initial-auto-compaction-on-quota"] = False
     unparsed = dict(values)
@@ -101,6 +100,20 @@ def build_config(inputs: Inputs, unsupported: Unsupported = UNSUPPORTED) -> Conf
     if inputs.no_effect:
         inputs.notices.append(Notice("settings are accepted but have no effect", inputs.no_effect))
     return _build(values, inputs, shared_of(unparsed | _canonical(values)))
+
+
+def check_syntax(environ: Mapping[str, str]) -> None:
+    """For a part of a member's variables: raises ConfigError only if it could not start whatever the others are."""
+    inputs = Inputs()
+    known = {env_name(name) for name in SPELLINGS}
+    read_environ({name: text for name, text in environ.items() if name in known}, inputs)
+    _fill_in(_with_defaults(inputs), inputs)
+    inputs.problems.raise_any()
+
+
+def _with_defaults(inputs: Inputs) -> dict[str, Any]:
+    defaults = {name: setting.default_value() for name, setting in SETTINGS.items()}
+    return defaults | {name: given.value for name, given in inputs.values.items()}
 
 
 def _canonical(values: Mapping[str, Any]) -> dict[str, Any]:

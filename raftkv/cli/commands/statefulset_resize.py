@@ -11,7 +11,7 @@ from raftkv.cli.framework.connection import connect, endpoints_of, login_with_fi
 from raftkv.cli.framework.failures import failing_on_closed_output
 from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.errors import StartError, UsageError
-from raftkv.tools.statefulset.extra_variables import check_extra_variables
+from raftkv.tools.statefulset.extra_variables import check_extra_variables, check_next_settings
 from raftkv.tools.statefulset.hook import Hooks, Wanted
 from raftkv.tools.statefulset.kubernetes import Kubernetes
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
@@ -39,6 +39,7 @@ def resize(session: Session) -> None:
     try:
         with stoppable(), failing_on_closed_output(_RESUME):
             if args["hook"]:
+                check_next_settings(os.environ)
                 check_extra_variables(os.environ, has_password=bool(args["user"]), has_tls=bool(args["cacert"]))
             else:
                 client_of(endpoints).close()  # an unusable file is reported at once

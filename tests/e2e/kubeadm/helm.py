@@ -135,7 +135,8 @@ def _upgrade(tenant, members):
 def _roll_back_a_bad_setting(tenant, members):
     with while_writing(members, "an invalid setting, and its rollback", 3, restarted=[2], may_fail=False):
         good = _revision(tenant)
-        tenant.run(_set_max_txn_ops("many"))
+        assert "no member would start" in tenant.fail(_set_max_txn_ops("many"))
+        tenant.run(f"{_set_max_txn_ops('many')} --no-hooks")
         members.wait_for(f"logs {members.pod(2)} | grep ETCD_MAX_TXN_OPS | grep many")
         tenant.follow("Roll back", REVISION=good)
 

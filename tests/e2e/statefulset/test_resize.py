@@ -136,6 +136,11 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
                 release.before(1)
 
     with monkeypatch.context() as patch:
+        patch.setenv("NEXT_ETCD_MAX_TXN_OPS", "many")
+        with pytest.raises(StartError, match=r"no member would start .* ETCD_MAX_TXN_OPS"):
+            release.before(1, template="second")
+
+    with monkeypatch.context() as patch:
         patch.setenv("RAFTKV_PEER_URL", cluster.pods.peer_url_pattern.replace("http:", "https:"))
         with pytest.raises(StartError, match="TLS cannot be switched"):
             release.before(1, template="second")

@@ -35,6 +35,19 @@ ETCD_LOG_LEVEL: {{ . }}
 {{- end }}
 {{- end }}
 
+{{/* Items of `env`: the settings that are free text in the values. The first hook parses them with the new image. */}}
+{{- define "raftkv.settingsToCheck" -}}
+{{- $settings := pick (include "raftkv.settings" . | fromYaml) "ETCD_AUTO_COMPACTION_MODE" "ETCD_AUTO_COMPACTION_RETENTION" }}
+{{- range .Values.extraEnvVars }}
+{{- $_ := set $settings .name (include "raftkv.text" .value) }}
+{{- end }}
+{{- range $name, $value := $settings }}
+{{- if and (hasPrefix "ETCD_" $name) $value (not (contains "$(" $value)) }}
+- {name: {{ print "NEXT_" $name | quote }}, value: {{ quote $value }}}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "raftkv.tlsSettings" -}}
 ETCD_CERT_FILE: /etc/raftkv/tls/tls.crt
 ETCD_KEY_FILE: /etc/raftkv/tls/tls.key

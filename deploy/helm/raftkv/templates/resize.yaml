@@ -89,6 +89,9 @@ spec:
           {{- end }}
           env:
             {{- include "raftkv.toolVariables" . | nindent 12 }}
+            {{- if eq $phase "before" }}
+            {{- include "raftkv.settingsToCheck" . | trim | nindent 12 }}
+            {{- end }}
           {{- include "raftkv.toolResources" .Values.resizeJob.resources | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
       {{- with include "raftkv.secretMounts" (dict "root" .) | trim }}
