@@ -92,7 +92,7 @@ run)
     touch "$dir/cgroups"
     trap clean_up EXIT
     make_cgroups
-    cp -a "$rootfs" "$dir/root"
+    cp -aH "$rootfs" "$dir/root"
     ip link add eth0 type veth peer name "port$number" netns "$switch"
     nsenter --target "$switch" --net ip link set "port$number" master br0 up
     ip link set lo up
