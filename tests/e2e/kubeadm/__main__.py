@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench.gomodule import BuildError
 from bench.kubernetes.programs import VERSION
-from tests.e2e.kubeadm import control_plane, earlier, helm, helm_secure, scale, statefulset
+from tests.e2e.kubeadm import control_plane, earlier, helm, helm_secure, rollout, scale, statefulset
 from tests.e2e.kubeadm.cluster import Cluster
 from tests.e2e.kubeadm.machines import Lab
 from tests.e2e.kubeadm.supplies import CACHE, ROOT, gather, missing_requirement
@@ -27,6 +27,7 @@ SCENARIOS = {
     "helm-secure": helm_secure.day_two,
     "helm-0.7": earlier.upgrade_release,
     "scale": scale.every_way,
+    "rollout": rollout.rollouts,
 }
 
 
@@ -67,7 +68,9 @@ def main():
 
 
 def _passes(name, supplies):
-    print(f"{name}, with the control plane {supplies.control_plane_version} and kubelets {supplies.version}", flush=True)
+    print(
+        f"{name}, with the control plane {supplies.control_plane_version} and kubelets {supplies.version}", flush=True
+    )
     logs, start = CACHE / "logs" / name, time.monotonic()
     with closing(Lab(supplies.rootfs, logs)) as lab:
         try:
