@@ -179,7 +179,8 @@ class Hooks:
             self._check_not_rolling(release, stalled_s)
 
     def _check_not_rolling(self, release: Release, stalled_s: float) -> None:
-        """A new rolling update starts at the last pod, even if the one in progress has just stopped another."""
+        """A new rolling update starts at the last pod, even if the one in progress has just stopped another. From
+        Kubernetes 1.37 on, it replaces all pods at once that are not available yet."""
         since_s = self._unsettled_since_s.setdefault(release.unsettled_replicas, time.monotonic())
         if release.unsettled_replicas and time.monotonic() - since_s < stalled_s:
             raise NotYet(

@@ -149,8 +149,8 @@ def _check_voting(view: View, size: int) -> None:
 def check_rolling_update(view: View, size: int) -> None:
     """Raises NotYet if restarting the pods would lose a quorum that restarting them later would keep.
 
-    Kubernetes replaces the pods from the highest ordinal down. It waits for each, but not for those below it. So a pod
-    that a bad image has stopped can always be replaced, since it is the highest that has been touched.
+    Kubernetes replaces the pods from the highest ordinal down. It waits for each, but up to 1.36 not for those below
+    it. So a pod that a bad image has stopped can always be replaced, since it is the highest that has been touched.
     """
     first = max((ordinal for ordinal in view.up if ordinal < size), default=0)
     down = [ordinal for ordinal in range(first) if ordinal not in view.up]

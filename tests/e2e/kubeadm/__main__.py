@@ -41,7 +41,10 @@ def main():
     )
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="default: all")
     parser.add_argument(
-        "--programs", type=Path, metavar="DIR", help="has Kubernetes' programs, coredns and helm (default: conda-forge)"
+        "--programs",
+        type=Path,
+        metavar="DIR",
+        help="has Kubernetes' programs, coredns, helm and helm3 (default: conda-forge)",
     )
     parser.add_argument(
         "--new-control-plane",

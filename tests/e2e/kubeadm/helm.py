@@ -28,6 +28,14 @@ def _repair_an_install(tenant, _members):
     passed("an install with too many members for the nodes is repaired by an upgrade")
 
 
+def _use_helm_3(tenant, _members):
+    tenant.run(f"helm3 install three {CHART} -f values.yaml --set replicaCount=2")
+    tenant.run(f"helm3 upgrade three {CHART} -f values.yaml --set replicaCount=1")
+    assert "read it back from each member" in tenant.run("helm3 test three --logs")
+    tenant.run("helm3 uninstall three")
+    passed("Helm 3 installs, shrinks, and shows the log of its test")
+
+
 def _install(tenant, members):
     tenant.follow("On a laptop")
     tenant.check_test_passes("db")
@@ -227,6 +235,7 @@ def _revision(tenant):
 
 STEPS = (
     _repair_an_install,
+    _use_helm_3,
     _install,
     _resize,
     _interrupt_and_roll_back,

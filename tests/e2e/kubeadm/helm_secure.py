@@ -89,6 +89,9 @@ def _restore(tenant, members):
     passed(f"a restore under the same name, with all {len(keys)} acknowledged writes")
 
     _back_up(members, "last")
+    backup = f"kubectl exec deployment/{members.name}-backup -- raftkv backup"
+    earlier, _ = json.loads(tenant.run(f"{backup} list /backup -o json"))
+    tenant.run(f"{backup} remove /backup --history={earlier['history']}")
     tenant.follow("Restore")
     restored = tenant.members("db2", _LOGIN)
     restored.wait_until_ready(3)

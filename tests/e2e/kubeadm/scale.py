@@ -55,8 +55,10 @@ def _helm_after_kubectl(tenant, members):
         assert "conflict" in tenant.fail(_HELM.replace("SIZE", "1"))
     with while_writing(members, "--force-conflicts", 5):
         tenant.run(f"{_HELM.replace('SIZE', '5')} --force-conflicts")
-    with while_writing(members, "back to 3", 3):
-        tenant.run(_HELM.replace("SIZE", "3"))
+    with while_writing(members, "back to 3, together with a new image", 3, restarted=range(3)):
+        tenant.run(f"{_HELM.replace('SIZE', '3')} --set image.tag=0.7.1")
+    with while_writing(members, "the first image again", 3, restarted=range(3)):
+        tenant.run(upgrade("db", "--set image.tag=0.7.0 --wait --timeout=15m"))
 
 
 def _stop_without_leaving(tenant, members):

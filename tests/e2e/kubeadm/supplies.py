@@ -17,7 +17,7 @@ from bench.kubernetes import programs as newest
 ROOT = Path(__file__).parents[3]
 CACHE = ROOT / "build" / "kubeadm"
 KUBERNETES = "1.34.3"
-HELM = "4.2.0"
+HELM = {"helm": "4.2.0", "helm3": "3.19.0"}
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _NODE_PROGRAMS = ("kubeadm", "kubelet", "kubectl", "kube-proxy", "coredns")
 _PACKAGES = "containerd,runc,containernetworking-plugins,iptables,conntrack,ethtool,iproute2,procps,tini"
@@ -30,7 +30,8 @@ class Supplies(NamedTuple):
     rootfs: Path
     images: dict[str, Path]
     """Name -> archive with the image NAME:local."""
-    helm: Path
+    helm: dict[str, Path]
+    """By the names in HELM."""
 
 
 def missing_requirement(programs):
@@ -44,13 +45,16 @@ def missing_requirement(programs):
         return "namespaces cannot be created here; is this an unprivileged container?"
     if programs is None:
         return None if shutil.which("micromamba") else "micromamba is missing; install it, or use --programs"
-    missing = [name for name in (*_NODE_PROGRAMS, *CONTROL_PLANE, "helm") if not (programs / name).exists()]
+    missing = [name for name in (*_NODE_PROGRAMS, *CONTROL_PLANE, *HELM) if not (programs / name).exists()]
     return f"{programs} lacks {', '.join(missing)}" if missing else None
 
 
 def gather(programs, new_control_plane):
     CACHE.mkdir(parents=True, exist_ok=True)
-    helm = (programs or _from_conda(f"helm-{HELM}", f"kubernetes-helm={HELM}")) / "helm"
+    helm = {
+        name: programs / name if programs else _from_conda(f"helm-{each}", f"kubernetes-helm={each}") / "helm"
+        for name, each in HELM.items()
+    }
     programs = programs or _from_conda(f"conda-{KUBERNETES}", f"kubernetes={KUBERNETES}", "coredns")
     version = subprocess.check_output([programs / "kubeadm", "version", "-o", "short"], text=True).strip()
     rootfs = _once(f"rootfs-{version}", lambda target: _bootstrap_debian(target, programs))

@@ -46,7 +46,8 @@ class Tenant:
         config["contexts"][0]["context"]["namespace"] = NAMESPACE
         self.write("kubeconfig", config)
         self.write("values.yaml", VALUES)
-        shutil.copy(self.cluster.supplies.helm, self.node.path("/usr/local/bin"))
+        for name, program in self.cluster.supplies.helm.items():
+            shutil.copy(program, self.node.path(f"/usr/local/bin/{name}"))
         shutil.copytree(ROOT / CHART, self.node.path(f"{HOME}/{CHART}"), dirs_exist_ok=True)
         assert self.run("kubectl auth can-i list nodes 2>/dev/null || true") == "no"
 
