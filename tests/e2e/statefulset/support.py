@@ -160,10 +160,10 @@ class StatefulSet:
 
     def stop(self, *ordinals: int, kill: bool = False) -> None:
         """Delete these pods until `start`. `kill`: without a grace period, as when their nodes fail."""
-        self.terminate(*ordinals, kill=kill)
-        self.wait_terminated(*ordinals)
+        self.begin_stop(*ordinals, kill=kill)
+        self.wait_stopped(*ordinals)
 
-    def terminate(self, *ordinals: int, kill: bool = False) -> None:
+    def begin_stop(self, *ordinals: int, kill: bool = False) -> None:
         """Begin to delete these pods. Their containers are no longer restarted."""
         with self._lock:
             for each in ordinals:
@@ -174,7 +174,7 @@ class StatefulSet:
                 else:
                     self._terminating[each].send_signal(signal.SIGTERM)
 
-    def wait_terminated(self, *ordinals: int) -> list[int | None]:
+    def wait_stopped(self, *ordinals: int) -> list[int | None]:
         """Returns their exit codes."""
         for each in ordinals:
             self._terminating[each].wait(2 * PATIENCE_S)

@@ -81,13 +81,13 @@ def test_without_the_api_nothing_changes_and_members_start_and_stop(three, statu
 def test_pods_serve_on_until_those_that_stay_can_take_over(three):
     three.stop(0)
     three.api.replicas = 1
-    three.terminate(1, 2)
+    three.begin_stop(1, 2)
     three.wait_logged(1, "kv-0 cannot vote")
     three.wait_logged(1, CANNOT_LEAVE)
     with three.client(1, 2) as client:
         client.put("k", "written without kv-0")
     three.start(0)
-    assert three.wait_terminated(1, 2) == [0, 0]
+    assert three.wait_stopped(1, 2) == [0, 0]
     assert three.members().keys() == {"kv-0"}
     with three.client() as client:
         assert client.get("k").text == "written without kv-0"
@@ -106,10 +106,10 @@ def test_a_shrink_that_is_taken_back_ends_the_wait_of_a_stopping_pod(three):
     members = three.members()
     three.stop(0)
     three.api.replicas = 1
-    three.terminate(2)
+    three.begin_stop(2)
     three.wait_logged(2, CANNOT_LEAVE)
     three.api.replicas = 3
-    three.wait_terminated(2)
+    three.wait_stopped(2)
     three.scale(3)
     assert three.members() == members
 

@@ -127,7 +127,7 @@ def test_two_clusters_that_start_together_do_not_both_serve_on(tmp_path):
         two_clusters(cluster)
         cluster.send_signal(0, signal.SIGSTOP)
         install(cluster, 3)
-        cluster.wait_ready(1, 2)
+        cluster.wait_ready(*cluster.running[1:])
         for each in (1, 2):
             cluster.send_signal(each, signal.SIGSTOP, to_member=False)
         cluster.send_signal(0, signal.SIGCONT)
@@ -196,8 +196,8 @@ def test_the_container_ends_with_its_member_and_has_its_exit_code(tmp_path):
     with StatefulSet(tmp_path, 1) as cluster:
         cluster.scale(1)
         cluster.wait_ready()
-        cluster.terminate(0)
-        assert cluster.wait_terminated(0) == [0]
+        cluster.begin_stop(0)
+        assert cluster.wait_stopped(0) == [0]
         environ = cluster.environment(0) | {"KUBERNETES_SERVICE_PORT": ""}
         environ["ETCD_LISTEN_PEER_URLS"] = "http://192.0.2.1:2380"  # no address of this machine
         done = run_cli(["statefulset", "serve"], environ=environ)
