@@ -1,7 +1,7 @@
 """The first process of a member's container: it runs `raftkv serve`, and keeps the cluster in step with the pods.
 
-Kubernetes signals only this process, so a pod beyond `replicas` can leave the cluster before its member stops. The
-member never waits for the Kubernetes API to start or to serve.
+Kubernetes signals only this process, so a pod beyond `replicas` can leave the cluster before its member stops. A
+member that has data needs the Kubernetes API neither to start nor to serve.
 """
 
 from __future__ import annotations
