@@ -67,6 +67,8 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: "raftkv"
+      # Kubernetes would fill in this alias, and keep it in a rollback to a revision without the account.
+      serviceAccount: "raftkv"
       # Only the member's container gets the token, from the volume `kubernetes`.
       automountServiceAccountToken: false
       # Without variables for other Services, which could look like settings.

@@ -11,7 +11,10 @@ metadata:
   annotations:
     {{- include "raftkv.strings" (concat $scrape (list .Values.podAnnotations $checksum)) | nindent 4 }}
 spec:
-  serviceAccountName: {{ .Values.serviceAccount.name | default $name | quote }}
+  {{- $account := .Values.serviceAccount.name | default $name | quote }}
+  serviceAccountName: {{ $account }}
+  # Kubernetes would fill in this alias, and keep it in a rollback to a revision without the account.
+  serviceAccount: {{ $account }}
   # Only the member's container gets the token, from the volume `kubernetes`.
   automountServiceAccountToken: false
   {{- include "raftkv.pod" . | nindent 2 }}
