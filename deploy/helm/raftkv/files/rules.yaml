@@ -101,14 +101,15 @@ groups:
           summary: A member is down.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not responded to scrapes for three minutes."
           runbook: docs/operations/alerts.md#raftkvmemberdown
-      # A Pending pod has no address, and so no `up`: only its peers know of it. The last line leaves it to
-      # RaftkvMemberDown if failing targets account for all such members. A new pod may need minutes to get a node, a
+      # A Pending pod has no address, and so no `up`: only its peers know of it. The end leaves it to other alerts
+      # if targets that fail, or have no data, account for all such members. A new pod may need minutes to get a node, a
       # volume and its image.
       - alert: RaftkvMemberMissing
         expr: >-
           max by (job, peer) (member:peer_link:up{job=~"RELEASE_JOBS"}) == 0
           unless on (job, peer) label_replace(raftkv_member_info{job=~"RELEASE_JOBS"}, "peer", "$1", "member", "(.*)")
-          unless on (job) job:members:unscraped{job=~"RELEASE_JOBS"} <= count by (job) (up{job=~"RELEASE_JOBS"} == 0)
+          unless on (job) job:members:unscraped{job=~"RELEASE_JOBS"}
+          <= count by (job) (instance:up:and_serving{job=~"RELEASE_JOBS"} == 0 unless on (job, instance) etcd_server_id{job=~"RELEASE_JOBS"})
         for: 10m
         labels: {severity: critical}
         annotations:
