@@ -8,9 +8,9 @@ from tests.e2e.kubeadm.supplies import add_sources
 from tests.e2e.kubeadm.tenant import CHART, HOME, VALUES, Tenant, upgrade
 from tests.e2e.kubeadm.workers import NEW_IMAGE
 from tests.e2e.kubeadm.writes import start_writer, while_writing
-from tests.support.old_releases import files_of
+from tests.support.old_releases import COMMITS, files_of
 
-_COMMIT = "11cb3e3d6b32"
+_COMMIT = COMMITS["0.7.0"]
 _TAG = "earlier"
 
 
