@@ -29,7 +29,8 @@ if os.fork() == 0:
 @pytest.mark.parametrize(
     ("end", "number"),
     [
-        pytest.param("time.sleep(600)", signal.SIGINT, id="Ctrl-C"),
+        # Short sleeps, because Python handles a signal that arrives just before one only after it.
+        pytest.param("while True: time.sleep(0.1)", signal.SIGINT, id="Ctrl-C"),
         pytest.param("server.pause(); time.sleep(600)", signal.SIGKILL, id="SIGKILL"),
         pytest.param("sys.exit()", None, id="not closed", marks=pytest.mark.slow),
     ],
