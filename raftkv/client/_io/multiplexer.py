@@ -7,6 +7,7 @@ connection half updated. Under gevent the thread is a greenlet.
 
 from __future__ import annotations
 
+import math
 import socket
 import threading
 import time
@@ -45,13 +46,13 @@ class Stream(BaseStream):
 
     def receive(self, timeout_s: float | None = None) -> bytes | None:
         """Like `poll`, but waits up to `timeout_s` for a message."""
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while (message := self.poll()) is None:
-            left_s = None if deadline is None else deadline - time.monotonic()
-            if left_s is not None and left_s <= 0:
+            if (left_s := deadline - time.monotonic()) <= 0:
                 time.sleep(0)  # a greenlet that only polls must let the multiplexer run
                 return self.poll()
-            self._wakeup.wait(left_s)
+            # In slices, because a signal that arrives just before a wait is not handled until that returns.
+            self._wakeup.wait(min(left_s, TICK_S))
         return message
 
     def abandon(self) -> None:

@@ -71,9 +71,13 @@ class Supervisor:
         for each in STOP_SIGNALS:
             signal.signal(each, self._on_signal)
         threading.Thread(target=self._watch, name="watch", daemon=True).start()
-        code = self._member.wait()
+        waiting = threading.Thread(target=self._member.wait, name="member", daemon=True)
+        waiting.start()
+        while waiting.is_alive():  # a signal that arrives just before a wait is not handled until that returns
+            waiting.join(RETRY_S)
         if self._failure is not None:
             raise self._failure
+        code = self._member.returncode
         return code if code >= 0 else 128 - code
 
     def _on_signal(self, _number: int, _frame: object) -> None:

@@ -185,9 +185,14 @@ class StatefulSet:
         with self._lock:
             _kill(self._containers[ordinal])
 
+    def pid(self, ordinal: int) -> int:
+        """Of the container's first process."""
+        with self._lock:
+            return self._containers[ordinal].pid
+
     def send_signal(self, ordinal: int, number: signal.Signals, *, to_member: bool = True) -> None:
         """To the container's first process, and by default to its member too."""
-        (os.killpg if to_member else os.kill)(self._containers[ordinal].pid, number)
+        (os.killpg if to_member else os.kill)(self.pid(ordinal), number)
 
     def lose_volume(self, *ordinals: int) -> None:
         """The pods that existed start again, with empty volumes."""

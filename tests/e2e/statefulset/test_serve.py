@@ -3,6 +3,7 @@
 tests/unit/tools/test_statefulset_start.py has the rarer cases of a leftover volume.
 """
 
+import os
 import signal
 
 import pytest
@@ -190,6 +191,15 @@ def test_without_a_service_account_the_member_runs_and_says_so(tmp_path):
         cluster.scale(1)
         cluster.wait_ready()
         assert "running without the Kubernetes API" in cluster.log(0)
+
+
+def test_a_signal_that_does_not_interrupt_the_main_thread_stops_the_container(tmp_path):
+    with StatefulSet(tmp_path, 1) as cluster:
+        cluster.scale(1)
+        cluster.wait_ready()
+        pid = cluster.pid(0)
+        os.kill(min({int(each) for each in os.listdir(f"/proc/{pid}/task")} - {pid}), signal.SIGTERM)
+        wait_until("the container was started again", lambda: cluster.pid(0) != pid)
 
 
 def test_the_container_ends_with_its_member_and_has_its_exit_code(tmp_path):
