@@ -34,4 +34,4 @@ def check(session: Session) -> None:
             if found is None or found.text != value:
                 hint = "It may belong to another cluster. See its pod's log, and run `raftkv status`"
                 raise CommandError(f"{key} was written, but its value was not read back from {url}", hint)
-    session.out.text(f"Wrote {key}, read it back from each member, and deleted it.")
+    session.out.text(f"Wrote {key}, read it back from each voting member, and deleted it.")

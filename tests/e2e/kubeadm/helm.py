@@ -31,7 +31,7 @@ def _repair_an_install(tenant, _members):
 def _use_helm_3(tenant, _members):
     tenant.run(f"helm3 install three {CHART} -f values.yaml --set replicaCount=2")
     tenant.run(f"helm3 upgrade three {CHART} -f values.yaml --set replicaCount=1")
-    assert "read it back from each member" in tenant.run("helm3 test three --logs")
+    assert "read it back from each voting member" in tenant.run("helm3 test three --logs")
     tenant.run("helm3 uninstall three")
     passed("Helm 3 installs, shrinks, and shows the log of its test")
 

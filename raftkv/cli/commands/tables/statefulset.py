@@ -76,7 +76,7 @@ The command waits for pod 0. If the cluster already serves, it does nothing and 
 _CHECK: Final = Command(
     "check",
     "",
-    "Write a key, read it back from each member, and delete it",
+    "Write a key, read it back from each voting member, and delete it",
     "statefulset_check:check",
     (*CONNECTION_FLAGS, PASSWORD_FILE),
     "`helm test` runs it. The key is new, starts with raftkv-check/, and expires if the command is killed.",
