@@ -72,6 +72,7 @@ def member(tmp_path_factory):
         yield server, directory / "files"
 
 
+@pytest.mark.nightly  # tests/unit/rpc/test_tls_chains.py checks raftkv's verdicts at every change
 @pytest.mark.parametrize("name", cases())
 def test_etcd_and_raftkv_give_the_listed_verdicts(name, tools, member, tmp_path):
     (etcd, etcdctl), case = tools, cases()[name]

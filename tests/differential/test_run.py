@@ -44,10 +44,11 @@ def _check(options: Options, seeds: range) -> None:
     assert tally.ops >= 40 * len(seeds)
 
 
-def test_one_member(etcd_program: Program) -> None:
-    """Compare every call, every stream and the final state of 40 scripts, on one member each."""
+@pytest.mark.parametrize("scripts", [range(15), pytest.param(range(15, 40), marks=pytest.mark.nightly)], ids=str)
+def test_one_member(etcd_program: Program, scripts: range) -> None:
+    """Compare every call, every stream and the final state of each script, on one member each."""
     options = Options(PairOptions(etcd=Path(etcd_program.command[0])), jobs=1)
-    _check(options, range(40))
+    _check(options, scripts)
 
 
 def test_three_members(etcd_program: Program) -> None:

@@ -136,6 +136,7 @@ def test_planted_bug_is_found(etcd_program: Program, fault: str, shown: str) -> 
 
 
 @pytest.mark.differential
+@pytest.mark.nightly
 async def test_script_that_finds_a_planted_bug_is_shrunk(etcd_program: Program) -> None:
     """An empty value is stored incorrectly. Only the put and the range that show it remain."""
     ops: list[Op] = [Call("KV.Put", {"key": b"%d" % n, "value": b"v"}) for n in range(4)]

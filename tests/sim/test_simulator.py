@@ -38,32 +38,19 @@ CANDIDATE_SEEDS = range(1, 1201)
 RUNS_PER_KIND = 3
 JOBS = os.cpu_count() or 1
 
-RARE_BUGS = {
-    "acknowledged_before_sync",
-    "cached_log_trusted",
-    "checkpoint_unpinned_early",
-    "event_lost_with_new_store",
-    "expiry_of_old_leader",
-    "forwarded_change_trusted",
-    "later_rounds_confirmed",
-    "learner_counted",
-    "live_key_compacted",
-    "log_gap_not_checked",
-    "log_released_too_early",
-    "old_term_committed_by_counting",
-    "read_after_losing_leadership",
-    "read_before_applied",
-    "read_before_first_commit",
-    "read_joins_round_in_flight",
-    "renewal_by_old_leader",
-    "renewal_forgotten",
-    "replaced_entries_come_back",
-    "short_lease_after_election",
-    "snapshot_over_newer_state",
-    "two_changes_at_once",
-    "vote_for_shorter_log",
+SAMPLE_BUGS = {
+    "checksum_not_verified",
+    "committed_by_minority",
+    "elected_by_minority",
+    "event_dropped",
+    "index_ahead_of_data",
+    "lease_alive_after_expiry",
+    "log_not_synced",
+    "quota_not_enforced",
+    "read_from_any_member",
+    "revocation_ignored",
 }
-"""These take tens of seeds or more to find, so only `make sim SIM=--bugs` searches for them."""
+"""Each breaks another promise. `make sim SIM=--bugs`, which runs every night, searches for all."""
 
 
 def kinds_of(seed: int) -> set[str]:
@@ -336,9 +323,8 @@ def test_more_seeds() -> None:
 @pytest.mark.slow
 @pytest.mark.sources
 def test_planted_bugs_are_found() -> None:
-    common = set(bugs.load()) - RARE_BUGS
-    outcomes = find_bugs(sorted(common), range(1, 151), partial(run_all, jobs=JOBS))
-    assert {each.scenario.bug for each in outcomes if each.failure} == common
+    outcomes = find_bugs(sorted(SAMPLE_BUGS), range(1, 151), partial(run_all, jobs=JOBS))
+    assert {each.scenario.bug for each in outcomes if each.failure} == SAMPLE_BUGS
 
 
 @pytest.mark.sources

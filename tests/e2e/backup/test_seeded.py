@@ -163,6 +163,6 @@ class Scenario:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(each, marks=pytest.mark.nightly) for each in SEEDS[1:])])
 def test_whatever_is_listed_and_verified_restores_to_the_right_state(raftkv_server, local_backup, seed):
     Scenario(seed, Histories(raftkv_server), local_backup).run()

@@ -74,6 +74,7 @@ def test_largest_first_covers_entries_that_are_not_loaded(browser: Browser, memb
     wait_until("the second page is measured", lambda: rows(browser)[-1] == ["users/", "1", "1.0 MB", "1.0 MB"])
 
 
+@pytest.mark.nightly
 def test_a_million_keys(browser: Browser, tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path)
     users = ((b"users/%06d/profile" % number, b"x") for number in range(999_998))

@@ -150,9 +150,17 @@ def test_grpc_method(member: CountedMember, method: str) -> None:
         member.endure(grpc_calls(method, request.SerializeToString()))
 
 
-@pytest.mark.parametrize("path", sorted(BINDINGS))
+def method_of(path: str) -> str:
+    return BINDINGS[path].path.decode()[1:]
+
+
+# A route calls its gRPC method. So CI tries the gateway only with the methods that have expensive requests.
+@pytest.mark.parametrize(
+    "path",
+    [pytest.param(each, marks=() if CASES[method_of(each)] else pytest.mark.nightly) for each in sorted(BINDINGS)],
+)
 def test_gateway_route(member: CountedMember, path: str) -> None:
-    for request in requests_of(BINDINGS[path].path.decode()[1:]):
+    for request in requests_of(method_of(path)):
         member.endure(*http_requests("POST", path, json.dumps(MessageToDict(request)).encode()))
 
 

@@ -19,7 +19,7 @@ from tests.tooling.support import commit_all
 @pytest.mark.parametrize(
     ("arguments", "row"),
     [
-        ("large --size-gb=0.002", "A store of 0.002 GB."),
+        pytest.param("large --size-gb=0.002", "A store of 0.002 GB.", marks=pytest.mark.nightly),
         ("large --small-keys=450", "worst put"),
         ("overload --clients=2 --list-mb=1 --puts-per-s=20 --baseline-s=0.2", "longest list"),
     ],

@@ -133,9 +133,7 @@ def records_between_updates(number):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed", [*range(1, 6), *(pytest.param(each, marks=pytest.mark.nightly) for each in range(6, 61))]
-)
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(3, 61))])
 async def test_any_mix_of_sizes_updates_and_deletes_continues(store, seed):
     rng, numbers, live = Random(seed), count(), []
     key_bytes, share = rng.choice((8, 40, 200)), rng.choice((0.3, 0.7, 0.82, 0.87))
