@@ -157,8 +157,10 @@ class Harness:
 
     async def settle(self) -> None:
         """Wait for all tasks, and raise their unexpected errors."""
-        while pending := [each for each in self.tasks if not each.done()]:
-            await asyncio.wait(pending)
+        awaited = 0
+        while awaited < len(self.tasks):  # the callback of a task that is done may not have started the next one yet
+            awaited = len(self.tasks)
+            await asyncio.wait(self.tasks)
             await iterations(2)
         for each in self.tasks:
             if not each.cancelled():
