@@ -277,6 +277,7 @@ def test_a_member_without_a_quorum_serves_no_read_from_its_open_store(new_cluste
         start(second)
         with pytest.raises(grpc.RpcError, match=NO_USER):
             read.result()
+    assert kept(second) is None  # without the flag, it is open until it has caught up, for which this read waits
     assert_secure(second)
 
 
