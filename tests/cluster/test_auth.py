@@ -329,7 +329,7 @@ def _change_auth_and_write(secured: AuthCluster, root: AuthCalls, entries: int) 
     root.grant_role("carol", "keys")
     root.delete_user("alice")
     root.permit("keys", READ, b"y")
-    member = secured.cluster.serving()[0]
+    member = secured.leader()
     _write_entries(secured.client(member, secured.token(member, "carol")), entries)
 
 
