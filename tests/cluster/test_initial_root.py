@@ -19,7 +19,7 @@ from tests.e2e.metrics.scrape_support import scrape
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli
 from tests.support.cluster import Member, like_etcd
-from tests.support.endpoints import is_open, open_channel
+from tests.support.endpoints import WAITING, is_open, open_channel
 from tests.support.grpc_calls import Calls
 from tests.support.old_releases import PREVIOUS, Releases
 from tests.support.processes import START_S, Program, Server
@@ -120,7 +120,7 @@ def restore_flags(member: Member) -> list[str]:
 def test_grpc_calls_that_wait_for_the_start_need_a_login(new_cluster: NewCluster, flag: str, server: str) -> None:
     first, second = new_cluster(2, flag, f"--rpc-server={server}").members
     start_until_open(first)
-    with open_channel(first.endpoint, ()) as channel:
+    with open_channel(first.endpoint, WAITING) as channel:
         calls = Calls(channel)
         create = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k"))
         watch = calls.Watch.Watch(iter([create]), timeout=START_S)
@@ -272,7 +272,7 @@ def test_a_member_without_a_quorum_serves_no_read_from_its_open_store(new_cluste
     cluster.kill9(*cluster.members)
     first.once = (flag,)
     start_until_open(first)
-    with open_channel(first.endpoint, ()) as channel:
+    with open_channel(first.endpoint, WAITING) as channel:
         read = Calls(channel).KV.Range.future(rpc_pb2.RangeRequest(key=b"k", serializable=True), timeout=2 * START_S)
         start(second)
         with pytest.raises(grpc.RpcError, match=NO_USER):

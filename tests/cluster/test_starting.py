@@ -21,7 +21,7 @@ from raftkv.rpc.codes import RpcError
 from raftkv.system.launcher.ports import HOST
 from raftkv.tools.http_client import BadResponse, HttpClient
 from tests.support.cluster import Cluster, Member
-from tests.support.endpoints import open_channel, tls_files
+from tests.support.endpoints import WAITING, open_channel, tls_files
 from tests.support.grpc_calls import Calls
 from tests.support.processes import START_S, Program
 from tests.support.secure import SecureCluster
@@ -62,8 +62,7 @@ def test_writes_that_follow_a_tcp_probe_wait_for_the_quorum(pair: Cluster) -> No
     with not_waiting_for_start(client(first.endpoint)) as asking, pytest.raises(Unavailable, match="still starting"):
         asking.put("rejected", "v")
 
-    options = (("grpc.use_local_subchannel_pool", 1),)
-    with ThreadPoolExecutor() as pool, client(first.endpoint) as ours, open_channel(first.endpoint, options) as channel:
+    with ThreadPoolExecutor() as pool, client(first.endpoint) as ours, open_channel(first.endpoint, WAITING) as channel:
         put = Calls(channel).KV.Put
         theirs = put.future(rpc_pb2.PutRequest(key=b"grpcio"), timeout=START_S)  # without wait_for_ready
         own = pool.submit(ours.with_timeout(START_S).put, "own", "v")

@@ -22,6 +22,8 @@ FAST_RECONNECT: Final = (
     ("grpc.max_reconnect_backoff_ms", 200),
     ("grpc.use_local_subchannel_pool", 1),
 )
+WAITING: Final = (("grpc.min_reconnect_backoff_ms", 3_600_000), ("grpc.use_local_subchannel_pool", 1))
+"""For calls that a member holds until it serves. By default they would fail after 20 s, whatever their timeout."""
 
 _credentials: Final[dict[str, grpc.ChannelCredentials]] = {}
 _files: Final[dict[str, dict[str, str]]] = {}

@@ -24,7 +24,7 @@ from tests.e2e.deploy.prometheus_support import tool
 from tests.e2e.other_clients import go_program
 from tests.support import etcd_tools, go_build
 from tests.support.cli import run_cli
-from tests.support.endpoints import open_channel
+from tests.support.endpoints import WAITING, open_channel
 from tests.support.grpc_calls import Calls
 from tests.support.processes import START_S
 from tests.support.waiting import wait_until
@@ -137,11 +137,10 @@ def test_a_member_that_does_not_serve_gets_out_of_the_way(
 
 @pytest.mark.parametrize("testbed", [("--rpc-server=native",), ("--rpc-server=grpcio",)], indirect=True, ids=str)
 def test_both_servers_close_hold_and_reopen_the_port(testbed: Testbed) -> None:
-    options = (("grpc.use_local_subchannel_pool", 1),)
     testbed.enter("full")
     testbed.leave("full")
     testbed.enter("outvoted")
-    with open_channel(testbed.victim.endpoint, options) as channel:
+    with open_channel(testbed.victim.endpoint, WAITING) as channel:
         held = Calls(channel).KV.Put.future(rpc_pb2.PutRequest(key=b"held"), timeout=START_S)
         testbed.leave("outvoted")
         held.result()
