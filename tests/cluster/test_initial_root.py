@@ -17,6 +17,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.test_starting import start_until_open
 from tests.e2e.metrics.scrape_support import scrape
 from tests.support.backup_service import Backup
+from tests.support.children import children_of
 from tests.support.cli import run_cli
 from tests.support.cluster import Member, like_etcd
 from tests.support.endpoints import WAITING, is_open, open_channel
@@ -77,10 +78,6 @@ def restart(member: Member, *flags: str) -> None:
     member.kill9()
     member.once = flags
     start(member)
-
-
-def children_of(pid: int) -> list[str]:
-    return [child for each in Path(f"/proc/{pid}/task").glob("*/children") for child in each.read_text().split()]
 
 
 def kept(member: Member) -> bytes | None:

@@ -3,7 +3,6 @@
 import os
 import signal
 from collections.abc import Callable
-from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -11,6 +10,7 @@ import pytest
 
 from raftkv.storage.backend.snapshot.verification import SMALL_BYTES
 from tests.e2e.conditions.testbed import Faults
+from tests.support.children import children_of
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
 from tests.support.patience import PATIENCE_S
@@ -26,11 +26,6 @@ def _fill(member: Member) -> None:
     """Enough that a child process verifies it."""
     for number in range(SMALL_BYTES // 1_000_000 + 2):
         member.client.put(b"large/%d" % number, os.urandom(1_000_000))
-
-
-def _children(member: Member) -> list[int]:
-    threads = Path(f"/proc/{member.pid}/task").iterdir()
-    return [int(pid) for each in threads for pid in (each / "children").read_text().split()]
 
 
 def _page(member: Member, path: str) -> tuple[int, str]:
@@ -99,11 +94,11 @@ def test_store_is_not_served_unless_the_verification_has_finished(new_cluster: N
     faults("verifying")
     member.program = faults.program()
     member.spawn()
-    wait_until("a child verifies", lambda: _children(member), START_S)
+    [child] = wait_until("a child verifies", lambda: children_of(member.pid, "check_snapshot"), START_S)
     if ends == "stopped":
         assert member.terminate() == 0
     else:
-        os.kill(_children(member)[0], signal.SIGKILL)
+        os.kill(child, signal.SIGKILL)
         assert member.wait_exit() == 1
         assert "InitialCorruptCheck=false" in member.log_text()
     assert "ready to serve" not in member.log_text()

@@ -12,6 +12,7 @@ import pytest
 from raftkv.client import Client, EtcdError, Key, Op, PermissionDenied
 from raftkv.client._methods import WATCH
 from raftkv.pb import rpc_pb2
+from tests.support.children import children_of
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
@@ -166,9 +167,8 @@ def test_pending_records_are_written_on_shutdown(tmp_path: Path) -> None:
 
 
 def test_killed_writer_is_restarted(member: Member, client: Client) -> None:
-    children = Path(f"/proc/{member.server.pid}/task/{member.server.pid}/children")
-    [writer] = [pid for pid in children.read_text().split() if b"audit" in Path(f"/proc/{pid}/cmdline").read_bytes()]
-    os.kill(int(writer), signal.SIGKILL)
+    [writer] = children_of(member.server.pid, "audit")
+    os.kill(writer, signal.SIGKILL)
     before = len(lines_of(member.log))
     wait_until("calls are written again", lambda: client.put("again", "1") and len(lines_of(member.log)) > before, 60)
     member.new_lines(1)

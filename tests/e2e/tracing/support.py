@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
@@ -13,6 +12,7 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_serv
 
 from raftkv.pb import rpc_pb2
 from raftkv.system.launcher.ports import HOST, free_port
+from tests.support.children import children_of
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
@@ -114,5 +114,4 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
 
 
 def exporters_of(pid: int) -> list[int]:
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    return [int(each) for each in children if b"tracing.exporter" in Path(f"/proc/{each}/cmdline").read_bytes()]
+    return children_of(pid, "tracing.exporter")
