@@ -4,6 +4,7 @@ The tests locate the end of the WAL with raftkv's own reader, so they cannot run
 """
 
 import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -78,8 +79,14 @@ def test_torn_tail_is_truncated_and_logged(raftkv_server: Server, tear: Callable
     check_watch_replays_history(raftkv_server.endpoint, history)
 
 
-def test_corruption_in_the_middle_fails_the_start(raftkv_server: Server) -> None:
-    history, last = _killed_after_load(raftkv_server)
+def test_corruption_in_the_middle_fails_the_start(raftkv_server: Server, tmp_path: Path) -> None:
+    """The store is put back to before the load: if a checkpoint had the corrupt entry, the WAL would be replaced."""
+    store = raftkv_server.data_dir / "member" / "snap"
+    raftkv_server.kill9()
+    earlier = shutil.copytree(store, tmp_path / "earlier store")
+    history, last = _killed_after_load(raftkv_server.start())
+    shutil.rmtree(store)
+    shutil.move(earlier, store)
     place = last.end_offset // 2
     before = last.file.read_bytes()
     _write_at(last.file, place, bytes([before[place] ^ 0x01]))
