@@ -87,8 +87,8 @@ def test_corruption_in_the_middle_fails_the_start(raftkv_server: Server, tmp_pat
     history, last = _killed_after_load(raftkv_server.start())
     shutil.rmtree(store)
     shutil.move(earlier, store)
-    place = last.end_offset // 2
     before = last.file.read_bytes()
+    place = before.index(b"load/", last.end_offset // 2)  # in a put: a frame without entries could be salvaged
     _write_at(last.file, place, bytes([before[place] ^ 0x01]))
     corrupted = last.file.read_bytes()
     with pytest.raises(ServerNotServingError, match=r"exit code [1-9]"):
