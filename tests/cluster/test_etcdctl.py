@@ -101,7 +101,8 @@ def _change(session: CtlSession) -> None:
     newcomer.state = "existing"
     session.ctl("member list", ordered=False)
     session.ctl("member list -w table", ordered=False)
-    session.ctl("member promote {id4}")
+    # Longer than the request timeout: raftkv waits for the learner until just before the earlier of the two.
+    session.ctl("member promote {id4} --command-timeout=40s")
     newcomer.spawn()
     newcomer.wait_serving()
     wait_until("the newcomer has published its name", lambda: _is_published(cluster, newcomer.peer_url))
