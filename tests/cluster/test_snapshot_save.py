@@ -57,9 +57,10 @@ def test_the_server_confirms_its_quorum_for_every_client(cluster, tmp_path):
     with pytest.raises(grpc.RpcError, match="raftkv snapshot save FILE --allow-stale") as failure:
         next(leader.client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=120))
     assert failure.value.code() is grpc.StatusCode.FAILED_PRECONDITION, "etcdctl would retry UNAVAILABLE for ever"
-    with Client(leader.endpoint, timeout=EXPIRES_S) as client, pytest.raises(Unavailable, match="--allow-stale"):
-        client.maintenance.snapshot(file)
-    assert not file.exists()
     with Client(leader.endpoint, timeout=60) as client:
+        client.maintenance.status()  # connects, so that the short timeout expires in the read
+        with pytest.raises(Unavailable, match="--allow-stale"):
+            client.with_timeout(EXPIRES_S).maintenance.snapshot(file)
+        assert not file.exists()
         client.maintenance.snapshot(file, allow_stale=True)
     assert snapshot_status(file).revision == revision
