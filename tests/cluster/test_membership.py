@@ -201,8 +201,9 @@ def test_learner_is_restricted_until_it_is_promoted(cluster: Cluster) -> None:
     lease = leader.client.grant(3600)
     learner, response = cluster.add("m3", follower, learner=True)
     assert (response.member.isLearner, response.member.name) == (True, "")
-    with rejected(NOT_IN_SYNC):  # it was never started; the leader waits for the request timeout
-        follower.client.promote_member(response.member.ID)
+    # It was never started. The leader waits almost for the request timeout, so a follower might give up first.
+    with rejected(NOT_IN_SYNC):
+        leader.client.promote_member(response.member.ID)
     for via in (leader, follower):
         with rejected(NOT_A_LEARNER):
             via.client.promote_member(leader.id)
