@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.e2e.metrics.scrape_support import scrape
 from tests.support.cluster import ELECTION_S, Cluster, Member, when_healthy, when_in_sync
 from tests.support.member_client import (
     BAD_TRANSFEREE,
@@ -48,6 +49,10 @@ def _not_for_learners(program: Program) -> Rejection:
     """G-30: 3.5 and 3.6 use different codes."""
     code = Code.UNAVAILABLE if program.kind == "etcd" else Code.FAILED_PRECONDITION
     return code, "etcdserver: rpc not supported for learner"
+
+
+def _connected_peers(member: Member) -> float:
+    return sum(scrape(member.client_port).samples["etcd_network_active_peers"].values())
 
 
 def _check_exits_as_removed(member: Member) -> None:
@@ -150,6 +155,7 @@ def test_member_add_rejections(cluster: Cluster) -> None:
             member.client.add_member(_free_url(), learner=True)
     cluster.kill9(cluster.followers()[1])
     for member in cluster.serving():
+        wait_until(f"{member.name} has lost the connection", lambda member=member: _connected_peers(member) == 1)
         with rejected(UNHEALTHY):  # three of four would have to be connected
             member.client.add_member(_free_url())
     assert len(cluster.leader().client.members().members) == 4
