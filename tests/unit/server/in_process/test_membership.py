@@ -63,6 +63,9 @@ async def _leave_behind(cluster: InProcessCluster, lagging: InProcessMember) -> 
     logs = [each.node.log for each in cluster.running if each is not lagging]
     # A member that was slow to start has got a snapshot, after which the leader keeps its log for a while.
     await until(lambda: all(log.first_index() > behind + 1 for log in logs), patience_s=2 * KEEP_LOG_S)
+    for each in cluster.members:  # the tests count only later snapshots
+        installer, snapshots = each.node.installer, each.node.peer_manager.snapshots
+        installer.installed = installer.failed = snapshots.sent = snapshots.failed = 0
 
 
 async def test_lagging_member_gets_snapshot(make_cluster: MakeCluster) -> None:
