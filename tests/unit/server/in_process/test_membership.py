@@ -17,7 +17,7 @@ import pytest
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType, Message, MessageType
-from raftkv.server.cluster import own_removal
+from raftkv.server.cluster import own_removal, promotions
 from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.errors import DataDirectoryMismatch, Forwarded, Removed
 from raftkv.server.maintenance.defragment import DefragmentRejected
@@ -474,15 +474,19 @@ async def test_sole_voter_with_learner_serves_no_stale_read(make_cluster: MakeCl
     assert await reading == b"new"
 
 
-async def test_learner_is_promoted_when_caught_up(cluster: InProcessCluster) -> None:
+async def test_learner_is_promoted_when_caught_up(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """CL-41, CL-42, CL-44, RF-63."""
     leader, (follower, _) = await cluster.leader(), await cluster.followers()
     learner = await cluster.add(is_learner=True)
     [record] = [each for each in cluster.member_list(leader) if each.is_learner]
-    with pytest.raises(LearnerNotReady):
-        await cluster.promote(record.id, leader, 0.3)
-    with pytest.raises(Forwarded, match="can only promote a learner member which is in sync with leader"):
-        await cluster.promote(record.id, follower, 0.5)
+    with monkeypatch.context() as patch:  # the leader waits 0.2 s, and its rejection has the rest of the client's time
+        patch.setattr(promotions, "DEADLINE_MARGIN_S", PATIENCE_S - 0.2)
+        for each in (leader, follower):
+            patch.setattr(each.node.leader_calls, "_timeout_s", 3 * PATIENCE_S)
+        with pytest.raises(LearnerNotReady):
+            await cluster.promote(record.id, leader)
+        with pytest.raises(Forwarded, match="can only promote a learner member which is in sync with leader"):
+            await cluster.promote(record.id, follower)
     await cluster.restart(learner)
     assert (learner.id, learner.node.is_learner) == (record.id, True)
     await cluster.converged()  # so the leader knows, or will with the next response
