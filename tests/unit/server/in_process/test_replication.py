@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable
 from typing import Any
@@ -226,6 +227,7 @@ async def test_lease_survives_suspended_leader_that_was_not_replaced(make_cluste
     leader = await cluster.leader()
     await leader.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=7, TTL=1))
     await _call_leader(leader, peer_pb2.ForwardRequest.TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=7))
+    leader.node.lease_keeper._suspended_s = math.inf  # a late tick may have counted, and two in a row are not excused
     time.sleep(1.1)  # suspend the whole process
     if ticks:
         await asyncio.sleep(ticks * 0.02)
