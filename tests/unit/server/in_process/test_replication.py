@@ -202,6 +202,7 @@ async def test_leases_are_renewed_through_any_member(cluster: InProcessCluster) 
     revision, _ = await followers[0].apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
     assert revision == 1
     for member in (leader, *followers):
+        began_s = time.monotonic()
         kept = await _call_leader(member, peer_pb2.ForwardRequest.KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=7))
         assert rpc_pb2.LeaseKeepAliveResponse.FromString(kept).TTL == 60
         unknown = await _call_leader(member, peer_pb2.ForwardRequest.KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=8))
@@ -209,7 +210,7 @@ async def test_leases_are_renewed_through_any_member(cluster: InProcessCluster) 
         left = await _call_leader(member, peer_pb2.ForwardRequest.TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=7))
         response = rpc_pb2.LeaseTimeToLiveResponse.FromString(left)
         assert (response.ID, response.grantedTTL) == (7, 60)
-        assert 58 <= response.TTL <= 60
+        assert 59 - (time.monotonic() - began_s) <= response.TTL <= 60
 
 
 async def _call_leader(
@@ -257,10 +258,11 @@ async def test_lease_survives_leader_change(cluster: InProcessCluster) -> None:
     old = await cluster.leader()
     await old.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
     await old.apply(Kind.PUT, rpc_pb2.PutRequest(key=b"k", lease=7))
+    killed_s = time.monotonic()
     await old.stop(kill=True)
     for member in cluster.running:
         left = await _call_leader(member, peer_pb2.ForwardRequest.TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=7))
-        assert rpc_pb2.LeaseTimeToLiveResponse.FromString(left).TTL >= 58
+        assert 59 - (time.monotonic() - killed_s) <= rpc_pb2.LeaseTimeToLiveResponse.FromString(left).TTL
         assert await member.get(b"k") == b""
 
 
