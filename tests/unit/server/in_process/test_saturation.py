@@ -1,6 +1,7 @@
 """A member holds back writes while they outrun a watcher that reads, and only then."""
 
 import asyncio
+from functools import partial
 from itertools import count
 
 import pytest
@@ -27,8 +28,12 @@ async def member(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def watch(member: InProcessMember, start_revision: int) -> None:
+    """A watch of history is repeated at each tick, so that one is behind however long the writes take."""
     create = rpc_pb2.WatchCreateRequest(key=b"key", start_revision=start_revision)
-    Api(member).call("etcdserverpb.Watch/Watch", rpc_pb2.WatchRequest(create_request=create))
+    start = partial(Api(member).call, "etcdserverpb.Watch/Watch", rpc_pb2.WatchRequest(create_request=create))
+    start()
+    if start_revision:
+        member.node.on_tick(lambda _now: start())
 
 
 @pytest.mark.parametrize(("start_revision", "is_held"), [(1, True), (0, False)], ids=["behind", "synced"])
