@@ -145,9 +145,9 @@ def fresh(start_server: StartServer, connected: Callable[[Server], Client]) -> C
 def guarded_server(
     shared_server: Server, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Server]:
-    """A shared member with auth enabled, and a low bcrypt cost."""
+    """A shared member with auth enabled, and a low bcrypt cost. Its tokens last through any pause between tests."""
     kind = next((flag for flag in shared_server.command() if flag.startswith("--rpc-server=")), None)
-    flags = [CHEAP_HASHES, *([kind] if kind else [])]
+    flags = [CHEAP_HASHES, "--auth-token-ttl=86400", *([kind] if kind else [])]
     server = Server(subject_program, tmp_path_factory.mktemp("guarded"), flags)
     try:
         yield server.start()
