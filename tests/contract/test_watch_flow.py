@@ -85,7 +85,7 @@ def test_progress_never_overtakes_events(client: Client, prefix: bytes) -> None:
         writer = threading.Thread(target=_write, args=(client, prefix, count))
         writer.start()
         seen, progress = first - 1, 0
-        while seen < first + count - 1:
+        while seen < first + count - 1 or not progress:  # the writer may finish before the first request arrives
             stream.request_progress()
             response = stream.next()
             if response.events:
