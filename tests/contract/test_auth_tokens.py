@@ -160,15 +160,28 @@ def test_simple_token_uses_current_permissions(guarded: Guarded, prefix: bytes) 
 def test_unused_token_expires(start_server: StartServer, connected: Connected) -> None:
     """AU-43: each use resets its TTL."""
     guarded = Guarded(connected(start_server(CHEAP_HASHES, f"--auth-token-ttl={TTL_S}")))
-    user, idle = guarded.new_user((BOTH, b"k", b"")), guarded.new_user((BOTH, b"k", b""))
+    name = guarded.add_user((BOTH, b"k", b""))
+    used_s = time.monotonic()
+    user, idle = guarded.login(name), guarded.login(name)
+
+    def use() -> None:
+        nonlocal user, used_s
+        before_s, used_s = used_s, time.monotonic()
+        try:
+            user.put(b"k")
+        except grpc.RpcError:
+            if time.monotonic() - before_s < TTL_S:
+                raise
+            user = guarded.login(name)  # a pause of the machine has left it unused for a whole TTL
+
     idle.put(b"k")
     started = time.monotonic()
     while time.monotonic() - started < 3 * TTL_S:
-        user.put(b"k")
+        use()
         time.sleep(TTL_S / 8)
     with rejected(INVALID_TOKEN):
         idle.put(b"k")
-    user.put(b"k")
+    use()
     time.sleep(TTL_S + 2)
     with rejected(INVALID_TOKEN):
         user.put(b"k")
