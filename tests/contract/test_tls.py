@@ -135,6 +135,7 @@ def test_etcdctl(new_server: NewServer, tmp_path: Path, version: str) -> None:
         return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=environment)
 
     with_pair, without = ctl_flags(server.authority, server.admin), ctl_flags(server.authority)
+    with_pair += [f"--dial-timeout={PATIENCE_S}s", f"--command-timeout={PATIENCE_S}s"]
     assert ctl(*with_pair, "put", "a", "1").stdout == "OK\n"
     assert ctl(*with_pair, "get", "a").stdout == "a\n1\n"
     health = ctl(*with_pair, "endpoint", "health")
