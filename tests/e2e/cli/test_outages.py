@@ -1,10 +1,12 @@
 """Commands wait for a server that is not there yet, and long-running ones outlast an outage."""
 
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.cli.framework.failures import CommandError, translating_client_errors
+from raftkv.cli.main import run
 from raftkv.client import Client, Unavailable
 from tests.support.cli import run_cli
 from tests.support.etcd_names import EtcdNames
@@ -20,7 +22,6 @@ from tests.support.terminal import Terminal
         ("endpoint health", 1),
         ("endpoint status", 1),
         ("lease list", 2),
-        ("lease keep-alive 1", 2),
         ("watch k", 1),
         ("lock name", 1),
         ("elect name v", 1),
@@ -32,6 +33,23 @@ def test_the_error_after_the_wait_names_the_cause(line, code):
     assert done.returncode == code
     assert b"Connection refused" in done.stderr
     assert b"Start one with `raftkv serve`" in done.stderr
+
+
+def test_the_error_of_keep_alive_after_the_wait_names_the_cause(monkeypatch, capsys):
+    """Another thread connects for it, and may be late for a short timeout. So each pause takes half of a long one."""
+    now_s = 1.0
+
+    def sleep(_seconds):
+        nonlocal now_s
+        now_s += 60
+
+    monkeypatch.setattr("raftkv.client._sync.calls.sleep", sleep)
+    monkeypatch.setattr("raftkv.client._sync.calls.time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr("raftkv.cli.commands.leases.exit_on_interrupt", lambda: None)
+    assert run(["lease", "keep-alive", "1", f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=2m"]) == 2
+    error = capsys.readouterr().err
+    assert "Connection refused" in error
+    assert "Start one with `raftkv serve`" in error
 
 
 def test_only_a_client_that_waits_tries_again(monkeypatch):
