@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.client import Client
 from tests.support.cli import run_cli
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, Member
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -23,19 +23,24 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         cluster.discard()
 
 
+def has_logged(member: Member, revision: int) -> bool:
+    return f'"revision":{revision}' in (member.log_path.parent / "audit.log").read_text()
+
+
 @pytest.mark.slow
 def test_history_shows_authors_from_all_members(cluster: Cluster) -> None:
     first, second, third = cluster.members
     with Client(second.endpoint) as client:
-        client.put("k", "1")
+        written = client.put("k", "1").revision
     with Client(third.endpoint) as client:
         deleted = client.delete("k").revision
-    log = third.log_path.parent / "audit.log"
-    wait_until("the deletion is logged", lambda: f'"revision":{deleted}' in log.read_text())
+    wait_until("the put is logged", lambda: has_logged(second, written))
+    wait_until("the deletion is logged", lambda: has_logged(third, deleted))
     argv = ("history", "k", f"--endpoints={first.endpoint}")
     methods = [line.rpartition(" ")[2] for line in run_cli(argv).stdout.decode().splitlines()]
     assert methods == ["Put", "DeleteRange"]
     cluster.kill9(third)
+    cluster.leader()
     less = run_cli(argv)
     assert [line.rpartition(" ")[2] for line in less.stdout.decode().splitlines()] == ["Put", "-"]
     assert b"a member's audit log is unavailable. m2: " in less.stderr
