@@ -18,7 +18,8 @@ from tests.support.waiting import wait_until
 
 
 def lines_of(path: Path) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in path.read_text().splitlines()]
+    """Without a last one that is still being written."""
+    return [json.loads(line) for line in path.read_bytes().split(b"\n")[:-1]]
 
 
 class Member:
