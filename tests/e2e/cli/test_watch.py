@@ -91,8 +91,8 @@ def test_a_line_with_wrong_flags(run: Run, line: bytes) -> None:
 
 
 def test_a_key_that_is_not_utf_8(run: Run, watch: InteractiveWatch) -> None:
-    run("put", "k\udcff", "v")
-    assert watch.send(b"watch k\xff --rev 1") == b"PUT\n"
+    revision = json.loads(run("put", "k\udcff", "v", "-o", "json").stdout)["revision"]
+    assert watch.send(b"watch k\xff --rev %d" % revision) == b"PUT\n"
 
 
 def test_each_line_is_one_watch(run: Run, watch: InteractiveWatch) -> None:
