@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -238,8 +239,9 @@ def network(*argv: str) -> list[str]:
     return ["doctor", "network", *argv]
 
 
-def test_a_member(member: Server, capsys: Capture) -> None:
-    """H-60: GET /version."""
+def test_a_member(member: Server, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
+    """H-60: GET /version. By a real clock, one slow response could take the whole duration."""
+    monkeypatch.setattr("raftkv.tools.doctor.network.perf_counter", count(step=0.05).__next__)
     code = run(network(member.endpoint, "--duration=0.3", "-o", "json"))
     report = json.loads(capsys.readouterr().out)
     (endpoint,) = report["endpoints"]
