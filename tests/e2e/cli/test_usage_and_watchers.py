@@ -21,7 +21,8 @@ from raftkv.client import Client, Op, OutcomeUnknown
 from raftkv.pb import rpc_pb2
 from tests.support.cli import Run, run_cli
 from tests.support.processes import Server, clean_environment, free_port
-from tests.support.terminal import on_terminal
+from tests.support.terminal import Terminal, on_terminal
+from tests.support.waiting import wait_until
 
 PAUSE_EXPIRES_S = 0.3
 
@@ -85,9 +86,19 @@ def busy_client(endpoint: str) -> Iterator[str]:
 
 
 def test_top_counts_requests_by_prefix_and_client(run: Run, member: Server) -> None:
+    def top_of(*flags: str) -> str:
+        done = run("top", *flags)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.decode()
+
+    def busy_interval() -> Any:
+        """The client may wait for one write throughout an interval."""
+        found = json.loads(top_of("--interval=500ms", "--depth=1", "-o", "json"))
+        return any(each["writes"] and each["reads"] for each in found["prefixes"]) and found
+
     with busy_client(member.endpoint) as host:
-        found = json.loads(run("top", "--interval=500ms", "--depth=1", "-o", "json").stdout)
-        shown = run("top", "--interval=200ms", "--limit=1").stdout.decode().splitlines()
+        found = wait_until("an interval has a write and a read", busy_interval)
+        shown = wait_until("an interval has a request", lambda: top_of("--interval=200ms", "--limit=1")).splitlines()
     prefixes = {each["prefix"]: each for each in found["prefixes"]}
     assert prefixes["jobs/"]["writes"] == prefixes[""]["writes"] > 0
     assert prefixes["jobs/"]["reads"] > 0 == prefixes[""]["reads"]
@@ -118,11 +129,12 @@ def test_top_rolls_small_rows_up() -> None:
 
 
 def test_top_refreshes_on_a_terminal(member: Server) -> None:
-    argv = [sys.executable, "-m", "raftkv", "top", "--interval=200ms", "--count=2", f"--endpoints={member.endpoint}"]
-    with busy_client(member.endpoint):
-        seen = on_terminal(argv, environ=clean_environment())
+    argv = [sys.executable, "-m", "raftkv", "top", "--interval=200ms", f"--endpoints={member.endpoint}"]
+    with busy_client(member.endpoint), Terminal(argv, environ=clean_environment()) as terminal:
+        for _ in range(2):
+            terminal.expect("jobs/a/")
+    seen = on_terminal([*argv, "--count=2"], environ=clean_environment())
     assert seen.code == 0
-    assert seen.text.count("jobs/a/") >= 2
     assert "WRITES/S" in seen.text
 
 
@@ -231,8 +243,13 @@ def test_fallbacks_on_etcd(etcd_server: Server) -> None:
     done = run_cli(("watchers", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 1
     assert b"cannot list its watchers" in done.stderr
-    with busy_client(etcd_server.endpoint):
+
+    def busy_interval() -> subprocess.CompletedProcess[bytes] | None:
         done = run_cli(("top", "--interval=500ms", f"--endpoints={etcd_server.endpoint}"))
-    assert done.returncode == 0
+        assert done.returncode == 0
+        return done if done.stdout else None
+
+    with busy_client(etcd_server.endpoint):
+        done = wait_until("an interval has a change", busy_interval)
     assert b"Only changes are shown" in done.stderr
     assert b", -, " in next(line for line in done.stdout.splitlines() if line.endswith(b"jobs/a/"))
