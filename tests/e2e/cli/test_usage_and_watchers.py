@@ -27,12 +27,15 @@ from tests.support.waiting import wait_until
 PAUSE_EXPIRES_S = 0.3
 
 
-@pytest.fixture(scope="module")
-def member(member: Server) -> Server:
-    """Its revisions are known."""
-    with Client(member.endpoint) as client:
+def put_keys(server: Server) -> None:
+    with Client(server.endpoint) as client:
         for key in ("jobs/a/1", "jobs/a/1", "jobs/b", "top"):
             client.put(key, "12345")
+
+
+@pytest.fixture(scope="module")
+def member(member: Server) -> Server:
+    put_keys(member)
     return member
 
 
@@ -42,7 +45,13 @@ def lines(done: subprocess.CompletedProcess[bytes]) -> list[list[str]]:
     return [line.split(", ")[1:] for line in done.stdout.decode().splitlines()]
 
 
-def test_du_sums_by_prefix(run: Run) -> None:
+def test_du_sums_by_prefix(raftkv_server: Server) -> None:
+    """On a member of its own, since other tests add revisions to the shared one."""
+
+    def run(*argv: str) -> subprocess.CompletedProcess[bytes]:
+        return run_cli((*argv, f"--endpoints={raftkv_server.endpoint}"))
+
+    put_keys(raftkv_server)
     assert lines(run("du")) == [["1", "2", "jobs/a/"], ["1", "1", "jobs/"], ["1", "1", ""], ["3", "4", ""]]
     assert lines(run("du", "--depth=1", "--sort=keys")) == [["2", "3", "jobs/"], ["1", "1", ""], ["3", "4", ""]]
     found = json.loads(run("du", "jobs/", "-o", "json").stdout)
