@@ -16,6 +16,7 @@ from raftkv.testing import Cluster, Server
 from raftkv.tools.snapshot.check import check
 from tests.support.archives import unpack
 from tests.support.cli import run_cli
+from tests.support.elections import STABLE_LEADER
 from tests.support.waiting import wait_until
 
 GOOD, BAD = b"balance=1000", b"balance=9000"
@@ -149,7 +150,7 @@ def test_online_copies_do_not_pass_corruption_on(raftkv, tmp_path, copy):
 
 
 def test_a_lagging_follower_does_not_install_a_corrupt_snapshot():
-    with Cluster(flags=[NO_SCRUB, "--snapshot-catchup-entries=5"]) as cluster:
+    with Cluster(flags=[NO_SCRUB, STABLE_LEADER, "--snapshot-catchup-entries=5"]) as cluster:
         leader = cluster.wait_for_leader()
         away = next(each for each in cluster if each is not leader)
         away.stop()
