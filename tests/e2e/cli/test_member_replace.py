@@ -18,6 +18,7 @@ from raftkv.tools.replace import replacement
 from raftkv.tools.replace.plan import Plan
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
+from tests.support.elections import STABLE_LEADER
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 
 
@@ -63,7 +64,7 @@ def test_the_lost_member_may_take_both_steps_first(member: Server) -> None:
 @pytest.mark.slow
 def test_a_lost_member_is_replaced(tmp_path: Path) -> None:
     settings = ("--quota-backend-bytes=1GiB", "--auto-compaction-retention=1", "--max-txn-ops=500", "--audit-log=-")
-    cluster = Cluster(RAFTKV, tmp_path, flags=settings)
+    cluster = Cluster(RAFTKV, tmp_path, flags=(*settings, STABLE_LEADER))
     started: subprocess.Popen[bytes] | None = None
     url = f"http://127.0.0.1:{free_port()}"
     more = (f"--client-url=http://127.0.0.1:{free_port()}", f"--data-dir={tmp_path / 'new'}")
@@ -73,7 +74,7 @@ def test_a_lost_member_is_replaced(tmp_path: Path) -> None:
         return done.returncode, (done.stdout + done.stderr).decode()
 
     try:
-        cluster.start()
+        cluster.start().let_lead(cluster.members[0])
         assert "m2 is still running" in replace("m2", url)[1]
         cluster.kill9(cluster.members[2])
         cluster.leader()
@@ -113,7 +114,8 @@ def test_a_lost_member_is_replaced(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", [1, 2])
 def test_nothing_is_removed_unless_another_learner_may_join(tmp_path: Path, limit: int) -> None:
-    cluster = Cluster(RAFTKV, tmp_path, flags=(f"--max-learners={limit}", "--strict-reconfig-check=false"))
+    flags = (f"--max-learners={limit}", "--strict-reconfig-check=false", STABLE_LEADER)
+    cluster = Cluster(RAFTKV, tmp_path, flags=flags)
     url = f"http://127.0.0.1:{free_port()}"
 
     def replace(*flags: str) -> str:
@@ -122,7 +124,7 @@ def test_nothing_is_removed_unless_another_learner_may_join(tmp_path: Path, limi
         return (done.stdout + done.stderr).decode()
 
     try:
-        cluster.start()
+        cluster.start().let_lead(cluster.members[0])
         cluster.kill9(cluster.members[2])
         endpoint = cluster.leader().endpoint
         with Client(endpoint) as client:
