@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, Key, Op
+from tests.e2e.backup.support import Histories
 from tests.support.backup_service import Backup, hashes_of
 from tests.support.cluster import Cluster
 from tests.support.processes import RAFTKV, Server
@@ -95,13 +96,14 @@ def test_the_backup_catches_up_after_the_target_was_unavailable(backup: Backup, 
 
 @pytest.mark.slow
 def test_a_killed_service_leaves_no_snapshot_in_the_work_directory(
-    backup: Backup, client: Client, tmp_path: Path
+    raftkv_server: Server, backup: Backup, client: Client, tmp_path: Path
 ) -> None:
     work_dir, target = tmp_path / "work", Path(backup.target)
     work_dir.mkdir()
-    backup.start("--base-every=1s", f"--work-dir={work_dir}")
+    backup.start(f"--work-dir={work_dir}")
     backup.wait_for(client.put("k", "v").revision)
-    target.rename(tmp_path / "unmounted")  # the next snapshot has to wait
+    target.rename(tmp_path / "unmounted")
+    Histories(raftkv_server).recreate()  # only now is a snapshot due, so it has to wait
     assert backup.process is not None
     descriptors = Path(f"/proc/{backup.process.pid}/fd")
 
