@@ -138,8 +138,9 @@ def test_the_backup_catches_up_after_the_target_was_full(raftkv_server: Server, 
 
 @pytest.mark.slow
 def test_corruption_is_found_and_rejected(backup: Backup, client: Client, tmp_path: Path) -> None:
+    first = client.put("k", "v").revision  # before the start, so that the whole log comes after the base
     backup.start()
-    backup.wait_for(client.put("k", "v").revision)
+    backup.wait_for(first)
     for _ in range(2):  # each wait ends a file of the log, and a gap needs a file after it
         revisions = _write(client, 20)
         backup.wait_for(revisions[-1])
