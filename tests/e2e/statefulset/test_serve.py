@@ -157,13 +157,15 @@ def test_a_removed_member_joins_again_with_the_same_volume(tmp_path):
         assert second_id != first_id
         assert former.exists()
 
-        # The only peer in MEMBERS hangs, which must not keep it from starting.
-        cluster.send_signal(0, signal.SIGSTOP)
+        # The only peer in MEMBERS hangs, which must not keep it from starting. So does the other, which may lead.
+        for each in (0, 2):
+            cluster.send_signal(each, signal.SIGSTOP)
         starts = cluster.log(1).count("starting raftkv")
         cluster.kill(1)
         cluster.wait_logged(1, "starting raftkv", starts + 1)
         assert former.exists()
-        cluster.send_signal(0, signal.SIGCONT)
+        for each in (0, 2):
+            cluster.send_signal(each, signal.SIGCONT)
         assert cluster.members()["kv-1"] == second_id
 
         def restart_deletes_it():  # not if the leader is slow to respond
