@@ -43,6 +43,7 @@ def test_to_five_and_back_with_tls_and_a_password(new_release):
                 sizes[size] = {each.name: each.id for each in client.members.list() if not each.is_learner}
             assert sorted(sizes[size]) == [f"kv-{ordinal}" for ordinal in range(size)], "the hook has not waited"
         release.upgrade(3)
+        release.cluster.wait_ready()  # a pod may not have applied its promotion yet
     assert set(release.cluster.members().values()) & set(sizes[5].values()) == {sizes[1]["kv-0"]}, (
         "an old id has returned"
     )
@@ -210,6 +211,7 @@ def test_install_over_the_volumes_of_another_size(new_release):
         client.put("greeting", "hello")
     release.cluster.uninstall()
     release.install(3)
+    release.cluster.wait_ready(2)  # it may not have applied its promotion yet
     with release.cluster.client(2) as client:
         assert client.get("greeting").value == b"hello"
 
