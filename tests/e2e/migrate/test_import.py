@@ -19,12 +19,14 @@ def test_keys_values_and_leases_arrive(source: Client, target: Client, sides: Si
     for number in range(300):
         source.put(f"k{number}", bytes((number % 256,)) * number, lease=lease if number % 3 == 0 else 0)
     unused = source.leases.grant(200).id
+    before_s = source.leases.info(lease).ttl
     code, text = run_import(*sides, "--until-synced")
     assert code == 0, text
     assert "300 keys, 2 leases" in text
     assert content(target) == content(source)
     assert len(content(target)) == 300
-    assert source.leases.info(lease).ttl <= target.leases.info(lease).ttl <= source.leases.info(lease).ttl + 3
+    mirror_s = target.leases.info(lease).ttl  # first, because both count down
+    assert source.leases.info(lease).ttl <= mirror_s <= before_s + 2
     assert target.leases.info(unused).ttl <= 202
     assert target.get(RESERVED) is None
 
