@@ -13,6 +13,7 @@ import pytest
 from raftkv.client import AsyncClient, Client, Code, Unavailable
 from raftkv.client._aio.auth import AsyncAuth
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.tools.migrate import leases as leases_module
 from raftkv.tools.migrate import migration as migration_module
 from raftkv.tools.migrate import side as side_module
 from raftkv.tools.migrate import users
@@ -26,6 +27,7 @@ from raftkv.tools.migrate.side import Side
 from raftkv.tools.migrate.writer import Changes, Writer
 from tests.e2e.migrate.support import content
 from tests.support.processes import RAFTKV, Server
+from tests.support.waiting import wait_until
 
 SYNC = Options(until_synced=True)
 
@@ -189,19 +191,23 @@ async def test_a_client_that_writes_while_users_are_created_is_noticed(
 async def test_leases_live_on_while_users_are_created(
     source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The client in the source renews its lease all the while."""
-    carry = users.carry
+    """The client in the source renews its lease meanwhile."""
+    carry, lease = users.carry, source.leases.grant(600).id
+
+    def renews() -> None:
+        wait_until("the mirror has aged", lambda: target.leases.info(lease).ttl <= 596)
+        source.leases.keep_alive(lease)
+        wait_until("the mirror is renewed", lambda: target.leases.info(lease).ttl >= source.leases.info(lease).ttl)
 
     async def takes_long(*arguments: Any) -> None:
         await carry(*arguments)
-        await asyncio.sleep(3.5)
+        await asyncio.to_thread(renews)
 
     monkeypatch.setattr(users, "carry", takes_long)
-    options = Options(until_synced=True, copies_users=True)
-    with source.lease(2) as lease:
-        source.put("a", "1", lease=lease)
-        assert (await run(source, target, options)).late_keys == 0
-        assert content(target) == content(source)
+    monkeypatch.setattr(leases_module, "MAX_PAUSE_S", leases_module.MIN_PAUSE_S)
+    source.put("a", "1", lease=lease)
+    assert (await run(source, target, Options(until_synced=True, copies_users=True))).late_keys == 0
+    assert content(target) == content(source)
 
 
 async def test_a_client_that_only_deletes_is_noticed(
