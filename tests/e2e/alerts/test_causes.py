@@ -125,6 +125,10 @@ class Trial(Recording):
     def status(self) -> dict:
         return status(self.endpoints)
 
+    def wait_finding(self, finding: str) -> None:
+        """A member may take longer to respond than `raftkv status` waits."""
+        wait_until(f"status says {finding!r}", lambda: finding in str(self.status().get("findings")))
+
     def has_begun(self, **options: object) -> None:
         """What has happened so far is not repeated."""
         self.step("it begins", 10 * MINUTE, **options)
@@ -134,7 +138,7 @@ class Trial(Recording):
         self.step("it persists", hours * HOUR, **{"every_s": 1} | repetition)
         self._spans.append((self.now_s - 2 * HOUR, self.now_s))
         if finding:
-            wait_until(f"status says {finding!r}", lambda: finding in str(self.status().get("findings")))
+            self.wait_finding(finding)
 
     def has_ended(self, within_s: int = 20 * MINUTE, *, is_healthy: bool = True) -> list[Alert]:
         """Checks all three phases, and returns the alerts of the cause. `is_healthy`: `raftkv status` says so now."""
@@ -456,7 +460,7 @@ def test_a_disk_keeps_corrupting_data_until_it_is_replaced(trial: Trial) -> None
     trial.has_begun(accepts=is_in_step)
     wait_for_heartbeats(ports(*testbed.cluster.members))
     trial.persists(finding="m0 has repaired corrupt data 2 times")
-    assert "corrupt on its disk" in str(trial.status()["findings"])
+    trial.wait_finding("corrupt on its disk")
     victim.kill9()
     victim.wipe()
     testbed.cluster.restart(victim)
@@ -709,9 +713,8 @@ def test_a_renewal_fails_halfway_and_strangers_connect(trial: Trial, tmp_path: P
         send(each, b"this is no handshake\n" * 10)
         wait_for_metric(port, "raftkv_tls_handshakes_failed_total", 1, port=side)
     trial.persists(finding="m0 cannot use its new TLS files")
-    assert all(
-        each in str(trial.status()["findings"]) for each in ("A certificate of m0 expires", "A CA of m0 expires")
-    )
+    trial.wait_finding("A certificate of m0 expires")
+    trial.wait_finding("A CA of m0 expires")
     renew()
     trial.has_ended()
 
@@ -729,5 +732,5 @@ def test_authentication_is_disabled_while_a_password_is_set(trial: Trial, tmp_pa
     trial.has_begun()
     trial.persists(finding="a root password is set on m0")
     raftkv(member, "auth", "enable")
-    assert status(trial.endpoints, "--user=root:secret")["verdict"] == "healthy"
+    wait_until("status is healthy", lambda: status(trial.endpoints, "--user=root:secret").get("verdict") == "healthy")
     trial.has_ended(is_healthy=False)
