@@ -5,10 +5,9 @@ Started by test_python_clients.py.
 
 import base64
 import itertools
-import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from types import ModuleType
 from typing import Any, Final
 
@@ -76,10 +75,12 @@ def watch_and_cancel(etcd3gw: ModuleType, client: Any) -> None:
     assert list(events) == []
     with pytest.raises(etcd3gw.exceptions.WatchTimedOut):
         client.watch_once("g/quiet", timeout=EXPIRES_S)
-    writer = threading.Timer(0.2, client.put, ("g/once", "now"))
-    writer.start()
-    assert client.watch_once("g/once", timeout=PATIENCE_S)["kv"]["value"] == b"now"
-    writer.join()
+    with ThreadPoolExecutor() as pool:
+        once = pool.submit(client.watch_once, "g/once", timeout=PATIENCE_S)
+        while not once.done():  # it does not say when its watch has started
+            client.put("g/once", "now")
+            wait([once], timeout=EXPIRES_S)
+    assert once.result()["kv"]["value"] == b"now"
 
 
 def many_watches(_etcd3gw: ModuleType, client: Any) -> None:
