@@ -101,11 +101,13 @@ def lease_keep_alive(_etcd3gw: ModuleType, client: Any) -> None:
     while time.monotonic() < end:
         assert lease.refresh() == 2
         time.sleep(0.3)
-    assert lease.ttl() in (1, 2)
     assert client.get("g/lease") == [b"held"]
     assert lease.revoke() is True
     assert client.get("g/lease") == []
     assert lease.ttl() == -1
+    long = client.lease(ttl=600)
+    assert 600 - PATIENCE_S <= long.ttl() <= 600
+    assert long.revoke() is True
     short = client.lease(ttl=1)
     client.put("g/lease", "let go", lease=short)
     end = time.monotonic() + PATIENCE_S
