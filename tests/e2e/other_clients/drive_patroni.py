@@ -28,6 +28,8 @@ def one_leads(dcs: ModuleType, port: int) -> None:
     assert second.touch_member({"conn_url": "postgres://second", "state": "running", "role": "replica"})
     assert first.attempt_to_acquire_leader()
     assert not second.attempt_to_acquire_leader()
+    # Patroni reads from a cache, which a thread fills from a watch.
+    until(lambda: (seen := first.get_cluster()).leader and len(seen.members) == 2)
     cluster = first.get_cluster()
     assert cluster.initialize == "123"
     assert cluster.leader.name == "first"
@@ -48,7 +50,7 @@ def another_takes_over(dcs: ModuleType, port: int) -> None:
     leader = second.get_cluster().leader
     while second.watch(leader.version, 0.1):
         """pass  # skip the earlier changes"""
-    resigning = threading.Timer(0.5, first.delete_leader, (first.get_cluster().leader,))
+    resigning = threading.Timer(0.5, first.delete_leader, (leader,))
     resigning.start()
     assert second.watch(leader.version, PATIENCE_S), "the watch missed the deletion of the leader key"
     resigning.join()
