@@ -65,10 +65,12 @@ def _drive(client: str, case: str, order: str, server: Server) -> None:
 @pytest.mark.parametrize("case", _CASES)
 @pytest.mark.parametrize("client", _PACKAGES)
 def test_client_works_in_one_process_with_raftkv(
-    client_server: Server, record_client: RecordClient, client: str, case: str
+    request: pytest.FixtureRequest, record_client: RecordClient, client: str, case: str
 ) -> None:
     record_client.package(_PACKAGES[client], client, _CASES[case])
-    _drive(client, case, "raftkv-first", client_server)
+    # The hash of the shared store changes whenever a lease of an earlier test expires.
+    server = request.getfixturevalue("raftkv_server" if case == "maintenance" else "client_server")
+    _drive(client, case, "raftkv-first", server)
 
 
 @pytest.mark.parametrize("client", _PACKAGES)
