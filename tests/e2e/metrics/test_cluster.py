@@ -83,6 +83,7 @@ def test_peers(cluster: Cluster) -> None:
 
 
 def test_every_member_counts_what_it_applies(cluster: Cluster) -> None:
+    cluster.wait_same_hash()  # a follower may still be applying the puts of an earlier test
     before = {member.id: page_of(member) for member in cluster.members}
     put(cluster.leader(), 10)
     for member in cluster.members:
