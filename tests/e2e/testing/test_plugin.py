@@ -39,7 +39,11 @@ def test_closed(raftkv_server):
         socket.create_connection(links[0].endpoints[0].split(":"))
 """
 FAILS = """
+import time
+
 def test_fails(raftkv_server):
+    while "ready to serve" not in raftkv_server.log:  # a thread writes it
+        time.sleep(0.05)
     assert not raftkv_server
 """
 WITHOUT = """
