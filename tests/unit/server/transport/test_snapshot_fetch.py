@@ -30,6 +30,7 @@ from raftkv.server.transport import snapshot_fetch as module
 from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.storage.backend.schema import pack_consistent_index
 from tests.support.async_waiting import until
+from tests.support.patience import EXPIRES_S
 from tests.unit.server.peers_support import (
     MINE,
     PEER_SERVER_LIMITS,
@@ -225,7 +226,13 @@ async def test_unresponsive_connection_is_replaced(
     sender: Sender, fetcher: Fetcher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a network outage TCP may not notice for minutes."""
-    monkeypatch.setattr(module._Fetch._call, "__defaults__", (0.1,))  # instead of CALL_TIMEOUT_S
+    send = module._Fetch._call
+
+    async def with_impatient_reads(fetch: Any, path: bytes, request: bytes, *timeout_s: float) -> bytes:
+        """Only a read is repeated when it expires."""
+        return await send(fetch, path, request, *([EXPIRES_S] if path == p.READ_COPY else timeout_s))
+
+    monkeypatch.setattr(module._Fetch, "_call", with_impatient_reads)
     expected = await sender.whole()
     dead: set[str] = set()
 
