@@ -84,7 +84,9 @@ def test_convert_and_roll_back(etcd: Program, member: Member) -> None:
 
 def test_etcd_has_all_data_or_fails_after_a_kill_at_any_point(etcd: Program, member: Member, tmp_path: Path) -> None:
     member.start()
-    member.client.put(b"key", b"before")
+    # A lone etcd 3.5.1 may acknowledge a write before it is in the WAL, but not before the previous one is.
+    for _ in range(2):
+        member.client.put(b"key", b"before")
     member.kill9()
     with crash_images(tmp_path / "root", tmp_path / "images") as images:
         convert_in_place(settings(member.data_dir))
