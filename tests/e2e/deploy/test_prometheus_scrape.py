@@ -18,6 +18,7 @@ from raftkv.system.certificates import create_ca
 from tests.e2e.deploy.prometheus_support import JOB, Prometheus, alerts, dashboard_queries, panels, records, tool
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
+from tests.support.elections import STABLE_LEADER
 from tests.support.grpc_calls import Calls, connect
 from tests.support.manual import blocks, section
 from tests.support.patience import PATIENCE_S
@@ -98,7 +99,7 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
     directory = tmp_path_factory.mktemp("prometheus")
     (directory / "ca.pem").write_bytes(create_ca("ca", timedelta(days=365)).cert_pem)
     with_ca = ["--auto-tls", f"--trusted-ca-file={directory}/ca.pem"]
-    cluster = Cluster(RAFTKV, directory, 3, ["--metrics=extensive", "--peer-auto-tls", *with_ca])
+    cluster = Cluster(RAFTKV, directory, 3, [STABLE_LEADER, "--metrics=extensive", "--peer-auto-tls", *with_ca])
     for member in cluster.members:  # so that there are handshakes and certificates to show
         member.peer_url = member.peer_url.replace("http://", "https://")
         member.once = (f"--listen-client-urls={member.client_url},https://127.0.0.1:0",)
