@@ -56,7 +56,8 @@ class Harness:
             lambda durable_index: durable_index - CATCH_UP,
             self.fatal.append,
         )
-        self.start = self.checkpoints._last_s
+        # Not the loop's time: for some values of it, (start + INTERVAL_S) - start is rounded to less than INTERVAL_S.
+        self.start = self.checkpoints._last_s = self.checkpoints._active_s = 0.0
 
     def begin_checkpoint(self) -> Checkpoint | None:
         if self.nothing_new:
