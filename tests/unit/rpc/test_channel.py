@@ -219,10 +219,18 @@ async def test_name_is_reachable_although_one_address_is_blackholed(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loop = asyncio.get_running_loop()
+    connect, now = loop.create_connection, loop.time
+
+    async def connect_after_half_of_the_timeout(*arguments: object) -> object:
+        """The clock jumps once, at the first address, so that no real timeout decides."""
+        monkeypatch.setattr(loop, "time", lambda: now() + PATIENCE_S)
+        return await connect(*arguments)
+
+    monkeypatch.setattr(loop, "create_connection", connect_after_half_of_the_timeout)
     with blackholed_address() as blackholed:
         resolve_to(monkeypatch, [blackholed, ("127.0.0.1", server.port)])
-        channel = Channel(loop, NAME, server.port, connect_timeout_s=3.0)
-        assert await channel.unary_future(UNARY, b"a", PATIENCE_S) == b"a"
+        channel = Channel(loop, NAME, server.port, connect_timeout_s=2 * PATIENCE_S)
+        assert await channel.unary_future(UNARY, b"a", 2 * PATIENCE_S) == b"a"
     channel.close()
 
 
