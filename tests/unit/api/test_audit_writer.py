@@ -24,6 +24,7 @@ from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.system.child_link import LOST, RECORDS
 from tests.support.async_waiting import until
+from tests.support.patience import PATIENCE_S
 
 HEADER = rpc_pb2.ResponseHeader(cluster_id=(1 << 64) - 1, member_id=5, revision=1 << 40, raft_term=3)
 RESPONSE = rpc_pb2.PutResponse(header=HEADER).SerializeToString()
@@ -245,6 +246,7 @@ async def test_records_beyond_queue_limit_are_dropped_and_counted(
 ) -> None:
     """While the writer is down or hung."""
     monkeypatch.setattr(record_sender, "MAX_WAITING", 1000)
+    monkeypatch.setattr(recorder, "EXIT_TIMEOUT_S", PATIENCE_S)  # the writer is still starting when it is closed
     config = AuditConfig(str(tmp_path / "log"), ROTATION)
     audit = AuditRecorder(asyncio.get_running_loop(), config)
     link, audit._link = audit._link, None
