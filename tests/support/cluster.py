@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 from urllib.request import urlopen
@@ -21,7 +22,7 @@ from raftkv.system.launcher.command import MemberConfig, initial_cluster
 from raftkv.system.launcher.process import tail
 from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of
 from tests.support.patience import PATIENCE_S
-from tests.support.processes import START_S, Program, Server
+from tests.support.processes import START_S, Program, Server, ServerNotServingError
 from tests.support.waiting import wait_until
 
 T = TypeVar("T")
@@ -138,7 +139,7 @@ class Member(Server):
         if self._client is not None:
             self._client.close()
             self._client = None
-        if self.is_running():
+        with suppress(ServerNotServingError):  # a removed member exits by itself, at any moment
             self.kill9()
 
     def tail(self) -> str:
