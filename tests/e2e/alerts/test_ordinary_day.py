@@ -284,6 +284,7 @@ def wait_until_used(site: Site, pairs: dict[Member, KeyPair]) -> None:
         wait_for_metric(site.port(member), "raftkv_tls_files_unusable", 0)
 
 
+@pytest.mark.timeout(900)
 def test_an_ordinary_day(site: Site, backup: Backup) -> None:
     day = Day(site)
     site.start()
