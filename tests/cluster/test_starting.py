@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -21,7 +20,7 @@ from raftkv.rpc.codes import RpcError
 from raftkv.system.launcher.ports import HOST
 from raftkv.tools.http_client import BadResponse, HttpClient
 from tests.support.cluster import Cluster, Member
-from tests.support.endpoints import WAITING, open_channel, tls_files
+from tests.support.endpoints import WAITING, is_open, open_channel, tls_files
 from tests.support.grpc_calls import Calls
 from tests.support.processes import START_S, Program
 from tests.support.secure import SecureCluster
@@ -33,14 +32,9 @@ FOR_EVER_S: Final = 3600.0
 """A client that waited for this timeout would exceed that of the test."""
 
 
-def is_open(member: Member) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, member.client_port)) == 0
-
-
 def start_until_open(member: Member) -> None:
     member.spawn()
-    wait_until(f"{member.name} accepts connections", lambda: is_open(member), START_S)
+    wait_until(f"{member.name} accepts connections", lambda: is_open(member.endpoint), START_S)
 
 
 def client(*endpoints: str) -> Client:
