@@ -1,11 +1,8 @@
-"""The commands of cli.md, gateway.md and "Look into /registry/" in docs/guide print what those pages show."""
+"""The commands of cli.md, gateway.md and "Look into /registry/" in docs/guide and the README print what they show."""
 
-import base64
 import re
 import shutil
 import subprocess
-import tomllib
-from pathlib import Path
 
 import pytest
 
@@ -15,7 +12,6 @@ from tests.support.manual import examples, section
 from tests.support.processes import clean_environment
 from tests.support.terminal import on_terminal
 
-OBJECTS = Path(__file__).with_name("kubernetes_objects.toml")
 KUBEADM_FILES = {"ca": "etcd/ca.crt", "cert": "apiserver-etcd-client.crt", "key": "apiserver-etcd-client.key"}
 DATE_AND_TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [+-]\d\d:\d\d"
 ERASE_LINE = "\x1b[2K"
@@ -56,9 +52,7 @@ def test_gateway(environ):
 
 
 def test_look_into_registry(environ, tmp_path):
-    with Server(tls="mutual") as server, server.client(timeout=60) as client:
-        for key, value in tomllib.loads(OBJECTS.read_text()).items():
-            client.put(key, base64.b64decode(value))
+    with Server(tls="mutual") as server:
         (tmp_path / "etcd").mkdir()
         for option, name in KUBEADM_FILES.items():
             shutil.copy(server.client_options[option], tmp_path / name)
@@ -67,7 +61,21 @@ def test_look_into_registry(environ, tmp_path):
 
         export, *steps = examples(text)
         for example in steps:
-            seen = on_terminal(("bash", "-c", f"{export.command}\n{example.command}"), environ=environ)
-            assert seen.code == 0, seen.plain
-            after_spinner = seen._replace(text=seen.text.rpartition(ERASE_LINE)[2])
-            assert example.shows(after_spinner.plain), seen.plain
+            check_on_terminal(example._replace(command=f"{export.command}\n{example.command}"), environ)
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+def test_registry_in_the_readme(environ):
+    with Server() as server:
+        environ["ETCDCTL_ENDPOINTS"] = server.endpoint
+        for example in examples(
+            section("README.md", "Look into /registry/").replace("127.0.0.1:2379", server.endpoint)
+        ):
+            check_on_terminal(example, environ)
+
+
+def check_on_terminal(example, environ):
+    seen = on_terminal(("bash", "-c", example.command), environ=environ)
+    assert seen.code == 0, seen.plain
+    after_spinner = seen._replace(text=seen.text.rpartition(ERASE_LINE)[2])
+    assert example.shows(after_spinner.plain), seen.plain

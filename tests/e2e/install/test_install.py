@@ -93,6 +93,7 @@ import raftkv.client
 loaded = [name for name in sys.modules if name.startswith(("raftkv.server", "raftkv.api", "raftkv.storage.backend"))]
 about = importlib.metadata.metadata("raftkv").json
 data = ["api/http/console/static/index.html", "api/http/console/static/main.js", "display/kube/kubernetes.binpb.zst"]
+data += ["cli/commands/example_objects.toml"]
 missing = [name for name in data if not (files("raftkv") / name).is_file()]
 print(json.dumps({"version": raftkv.__version__, "loaded": loaded, "about": about, "missing": missing}))
 """

@@ -31,7 +31,7 @@ RAFTKV: Final = Program(
         ),
         "Back up and migrate": (backups.SNAPSHOT, backups.BACKUP, cluster.IMPORT, cluster.MAKE_MIRROR),
         "Control access": (users.AUTH, users.USER, users.ROLE, users.CERTS),
-        "Other commands": (statefulset.STATEFULSET, local.COMPLETION, local.VERSION, local.HELP),
+        "Other commands": (keys.FILL_REGISTRY, statefulset.STATEFULSET, local.COMPLETION, local.VERSION, local.HELP),
     },
     unlisted=(keys.KV, local.COMPLETE),
     details="Commands that etcdctl also has take the same flags and print the same output.",

@@ -180,6 +180,17 @@ UNDELETE: Final = Command(
     ("key",),
     is_extension=True,
 )
+FILL_REGISTRY: Final = Command(
+    "fill-registry",
+    "",
+    "Store a few example objects of Kubernetes under /registry/",
+    "fill_registry:fill",
+    details="They are what a real API server stored. If there are keys under /registry/ already, nothing is written. "
+    "Delete the objects before a control plane uses this store.",
+    examples=("raftkv fill-registry", "raftkv get /registry/configmaps/shop/web --decode"),
+    formats=SIMPLE_ONLY,
+    is_extension=True,
+)
 LEASE: Final = Group(
     "lease",
     "Manage leases, which delete their keys when they expire",
