@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import atexit
-import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import permutations
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Final, Self
 
 from raftkv.client import EtcdError, Refused
 from raftkv.client._starting import not_waiting_for_start
@@ -19,11 +17,8 @@ from raftkv.testing._block import Block
 from raftkv.testing._leftovers import clear_store, needs_new_store
 from raftkv.testing._link import Link
 from raftkv.testing._member import Member, MemberFailed, MemberLike, peer_url, resolve
-from raftkv.testing._proxy import Proxy, Route
-from raftkv.testing._sandbox import Sandbox, TlsChoice, enable_auth
-
-if TYPE_CHECKING:
-    from raftkv.client import AsyncClient, Client
+from raftkv.testing._proxy import Route
+from raftkv.testing._sandbox import Sandbox, TlsChoice
 
 _STATUS_TIMEOUT_S: Final = 1.0
 _POLL_S: Final = 0.05
@@ -50,8 +45,6 @@ class Cluster(Block):
         if size < 1:
             raise ValueError(f"a cluster needs at least one member, not {size}")
         self._sandbox = Sandbox(tls, auth)
-        self._owner: Final = os.getpid()
-        self._has_store = False
         self._last_leader: Member | None = None
         """The latest member that `leader` has found."""
         self._paused_leaders: set[Member] = set()
@@ -67,9 +60,9 @@ class Cluster(Block):
             for source, target in permutations(names, 2)
         }
         """By the dialing and the listening member. The two routes of a pair always have the same faults."""
-        self._proxy = Proxy(self._sandbox)
+        self._endpoints = [member.endpoint for member in self.members]
+        super().__init__(self.members)
         self._proxy.add(self._routes.values())
-        atexit.register(self.close)
 
     def __getitem__(self, name: str) -> Member:
         for member in self.members:
@@ -87,43 +80,18 @@ class Cluster(Block):
 
     @property
     def endpoints(self) -> list[str]:
-        return [member.endpoint for member in self.members]
-
-    @property
-    def client_options(self) -> dict[str, Any]:
-        """See `Member.client_options`."""
-        return dict(self._sandbox.client_options)
-
-    def client(self, **options: Any) -> Client:
-        """A client for all members. `cluster["m1"].client()` connects to that member only."""
-        from raftkv.client import Client
-
-        return Client(self.endpoints, **self._sandbox.options(options))
-
-    def async_client(self, **options: Any) -> AsyncClient:
-        """Like `client`, for asyncio."""
-        from raftkv.client import AsyncClient
-
-        return AsyncClient(self.endpoints, **self._sandbox.options(options))
+        return list(self._endpoints)
 
     def link(self) -> Link:
         """Create a path to the members for one program, which a test can cut or delay."""
         return Link(self._sandbox, self._proxy, self.members, self._resolve)
-
-    def close_links(self) -> None:
-        """Close every link that `link` has created."""
-        self._proxy.remove_programs()
 
     # --- lifecycle
 
     def start(self) -> Self:
         """Start all stopped members, and wait until they serve. Raises MemberFailed."""
         self._start(self.members)
-        if not self._has_store:
-            self._has_store = True
-            if self._sandbox.has_auth:
-                with self.client() as client:
-                    enable_auth(client)
+        self._prepare_new_store()
         return self
 
     def reset(self) -> None:
@@ -137,19 +105,7 @@ class Cluster(Block):
             self.wait_for_leader(_RECOVERY_TIMEOUT_S)
             if self._clear_stores():
                 return
-        for member in self.members:
-            member.erase()
-        self._has_store = False
-        self.start()
-
-    def close(self) -> None:
-        """Kill all members and delete their data. They cannot be started again."""
-        if os.getpid() == self._owner:  # a forked process has a copy of this object, but does not own the members
-            atexit.unregister(self.close)
-            for member in self.members:
-                member.give_up()
-            self._proxy.close()
-            self._sandbox.delete()
+        self._start_with_new_store()
 
     def _clear_stores(self) -> bool:
         """Deletes all keys, leases and quotas. Returns False if that is not enough."""
@@ -262,10 +218,6 @@ class Cluster(Block):
         routes = self._between(sides)
         self._proxy.change(routes, is_cut=True)
         self._proxy.change(set(self._routes.values()) - routes, is_cut=False)
-
-    def heal(self) -> None:
-        """Remove all network faults, including those of `link`."""
-        self._proxy.heal()
 
     def _between(self, sides: Iterable[Side]) -> set[Route]:
         side_of: dict[str, int] = {}

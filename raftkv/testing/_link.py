@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Final, Self
 
 from raftkv.proxy.faults import LinkCounts, delay_seconds
 from raftkv.system.launcher.ports import HOST
 from raftkv.testing._member import Member, MemberLike
 from raftkv.testing._proxy import Proxy, Route
+from raftkv.testing._reachable import Reachable
 from raftkv.testing._sandbox import Sandbox
-
-if TYPE_CHECKING:
-    from raftkv.client import AsyncClient, Client
 
 Resolve = Callable[[Iterable[MemberLike]], list[Member]]
 
 
-class Link:
+class Link(Reachable):
     """A path to the members for one program, from `Cluster.link` or `Server.link`.
 
     >>> link = cluster.link()
@@ -31,6 +29,7 @@ class Link:
     def __init__(self, sandbox: Sandbox, proxy: Proxy, members: Sequence[Member], resolve: Resolve) -> None:
         self._sandbox, self._proxy, self._resolve = sandbox, proxy, resolve
         self._routes: Final = dict(zip(members, proxy.add_program(each.port for each in members), strict=True))
+        self._endpoints = [f"{HOST}:{route.listen}" for route in self._routes.values()]
 
     def __enter__(self) -> Self:
         return self
@@ -43,29 +42,12 @@ class Link:
     @property
     def endpoints(self) -> list[str]:
         """One `127.0.0.1:port` for each member, in the order of the members."""
-        return [f"{HOST}:{route.listen}" for route in self._routes.values()]
+        return list(self._endpoints)
 
     @property
     def urls(self) -> list[str]:
         """The endpoints with `http://` or `https://`."""
         return [f"{self._sandbox.scheme}://{endpoint}" for endpoint in self.endpoints]
-
-    @property
-    def client_options(self) -> dict[str, Any]:
-        """See `Member.client_options`."""
-        return dict(self._sandbox.client_options)
-
-    def client(self, **options: Any) -> Client:
-        """A client that reaches the members through this link. `options` are passed to `Client`."""
-        from raftkv.client import Client
-
-        return Client(self.endpoints, **self._sandbox.options(options))
-
-    def async_client(self, **options: Any) -> AsyncClient:
-        """Like `client`, for asyncio."""
-        from raftkv.client import AsyncClient
-
-        return AsyncClient(self.endpoints, **self._sandbox.options(options))
 
     # --- faults
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import shutil
 import socket
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from typing import TYPE_CHECKING, Final, Literal, Self
 
 from raftkv.system.launcher.command import SERVE, SETTING_PREFIXES, MemberConfig, clean_environment, mark_founder
 from raftkv.system.launcher.ports import HOST, HeldPort
 from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.system.paths import exists
+from raftkv.testing._reachable import Reachable
 
 if TYPE_CHECKING:
-    from raftkv.client import AsyncClient, Client
     from raftkv.testing._sandbox import Sandbox
 
 STOP_TIMEOUT_S: Final = 30.0
@@ -31,7 +31,7 @@ class MemberFailed(Exception):
     """A member did not start, or exited unexpectedly. The message includes the end of its log."""
 
 
-class Member:
+class Member(Reachable):
     """One member of a `Server` or a `Cluster`."""
 
     def __init__(
@@ -54,6 +54,7 @@ class Member:
         self.port: Final = self._port.number
         """The client port. It stays reserved for this member across restarts."""
         self.endpoint: Final = f"{HOST}:{self.port}"
+        self._endpoints = [self.endpoint]
         self.url: Final = f"{place.scheme}://{self.endpoint}"
         config = MemberConfig(
             name, self.data_dir, self.url, peer_url(name), initial_cluster, token=place.directory.name
@@ -66,25 +67,6 @@ class Member:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} at {self.endpoint}, {self.state}>"
-
-    # --- clients
-
-    def client(self, **options: Any) -> Client:
-        """A client for this member, with its credentials. `options`, such as `timeout=1`, are passed to `Client`."""
-        from raftkv.client import Client
-
-        return Client(self.endpoint, **self._sandbox.options(options))
-
-    def async_client(self, **options: Any) -> AsyncClient:
-        """Like `client`, for asyncio."""
-        from raftkv.client import AsyncClient
-
-        return AsyncClient(self.endpoint, **self._sandbox.options(options))
-
-    @property
-    def client_options(self) -> dict[str, Any]:
-        """The credentials that a client needs: the paths `ca`, `cert` and `key`, and `user` and `password`."""
-        return dict(self._sandbox.client_options)
 
     # --- the process
 

@@ -7,14 +7,11 @@ import shutil
 import tempfile
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 from raftkv.errors import require_linux
 from raftkv.system.launcher.ports import HOST
 from raftkv.testing._reaper import reaper
-
-if TYPE_CHECKING:
-    from raftkv.client import Client
 
 TlsChoice = bool | Literal["mutual"]
 
@@ -68,20 +65,6 @@ class Sandbox:
             is_mutual=is_mutual,
         )
 
-    def options(self, overrides: dict[str, Any]) -> dict[str, Any]:
-        """The arguments for a client. If the test overrides the user, root's password is left out."""
-        defaults = dict(self.client_options)
-        if "user" in overrides:
-            defaults.pop("password", None)
-        return defaults | overrides
-
     def delete(self) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)
         reaper.remove(str(self.directory))
-
-
-def enable_auth(client: Client) -> None:
-    """`client` already has root's credentials, which the server ignores until authentication is enabled."""
-    client.auth.add_user(ROOT, PASSWORD)
-    client.auth.grant_role(ROOT, ROOT)
-    client.auth.enable()

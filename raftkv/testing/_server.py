@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Self
@@ -13,8 +11,7 @@ from raftkv.testing._block import Block
 from raftkv.testing._leftovers import clear_store, needs_new_store
 from raftkv.testing._link import Link
 from raftkv.testing._member import Member, peer_url, resolve
-from raftkv.testing._proxy import Proxy
-from raftkv.testing._sandbox import Sandbox, TlsChoice, enable_auth
+from raftkv.testing._sandbox import Sandbox, TlsChoice
 
 _NAME: Final = "default"
 
@@ -35,32 +32,17 @@ class Server(Member, Block):
     """
 
     def __init__(self, *, tls: TlsChoice = False, auth: bool = False, flags: Sequence[str] = ()) -> None:
-        super().__init__(Sandbox(tls, auth), _NAME, f"{_NAME}={peer_url(_NAME)}", flags)
-        self._owner: Final = os.getpid()
-        self._has_store = False
-        self._proxy = Proxy(self._sandbox)
-        atexit.register(self.close)
+        Member.__init__(self, Sandbox(tls, auth), _NAME, f"{_NAME}={peer_url(_NAME)}", flags)
+        Block.__init__(self, [self])
 
     def start(self) -> Self:
         super().start()
-        if not self._has_store:
-            self._has_store = True
-            if self._sandbox.has_auth:
-                with self.client() as client:
-                    enable_auth(client)
+        self._prepare_new_store()
         return self
 
     def link(self) -> Link:
         """Create a path to this member for one program, which a test can cut or delay."""
         return Link(self._sandbox, self._proxy, [self], lambda wanted: resolve(wanted, [self], lambda: self))
-
-    def close_links(self) -> None:
-        """Close every link that `link` has created."""
-        self._proxy.remove_programs()
-
-    def heal(self) -> None:
-        """Remove the faults of all links."""
-        self._proxy.heal()
 
     def reset(self) -> None:
         """Leave the member running with an empty store, and its links without faults or counts.
@@ -76,14 +58,4 @@ class Server(Member, Block):
                 if not needs_new_store(client, self._sandbox.has_auth, [self]):
                     clear_store(client)
                     return
-        self.erase()
-        self._has_store = False
-        self.start()
-
-    def close(self) -> None:
-        """Kill the member and delete its data. It cannot be started again."""
-        if os.getpid() == self._owner:  # a forked process has a copy of this object, but does not own the member
-            atexit.unregister(self.close)
-            self.give_up()
-            self._proxy.close()
-            self._sandbox.delete()
+        self._start_with_new_store()
