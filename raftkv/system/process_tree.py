@@ -5,7 +5,6 @@ A process group would be simpler, but only the foreground group may read from th
 
 from __future__ import annotations
 
-import calendar
 import os
 import signal
 import subprocess
@@ -13,8 +12,9 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
+
+import psutil
 
 from raftkv.system.libc import find_function
 
@@ -23,12 +23,6 @@ KILL_ROUNDS: Final = 10
 """A process may fork just before it is killed. One of another user cannot be killed, and may fork forever."""
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
-
-
-class _Process(NamedTuple):
-    pid: int
-    started_at: int
-    """Distinguishes it from a later process with the same pid."""
 
 
 def start_bound_child(command: Sequence[str], environ: Mapping[str, str], last: int) -> subprocess.Popen[bytes]:
@@ -53,7 +47,7 @@ class ProcessTree:
         _find_prctl()(_PR_SET_CHILD_SUBREAPER, 1)
         self._unrelated: Final = _children(_running(), {os.getpid()})
         """The children of a shell that was replaced by this process."""
-        self._seen: set[_Process] = set()
+        self._seen: set[psutil.Process] = set()
         """Still part of the tree if they become orphans that this process cannot adopt."""
         self._command: Final = start_bound_child(command, environ, signal.SIGTERM)
 
@@ -77,16 +71,16 @@ class ProcessTree:
         _send(self._processes(), signal.SIGTERM)
         while self._processes() and time.monotonic() < deadline:
             time.sleep(POLL_S)
-        killed: set[_Process] = set()
+        killed: set[psutil.Process] = set()
         for _ in range(KILL_ROUNDS):
             if not (found := self._processes() - killed):
                 break
             _send(found, signal.SIGKILL)
             killed |= found
 
-    def _processes(self) -> set[_Process]:
+    def _processes(self) -> set[psutil.Process]:
         parents = _running()
-        tree: set[_Process] = set()
+        tree: set[psutil.Process] = set()
         found = (_children(parents, {os.getpid()}) - self._unrelated) | (self._seen & parents.keys())
         while found:
             tree |= found
@@ -95,41 +89,21 @@ class ProcessTree:
         return tree
 
 
-def _running() -> dict[_Process, int]:
-    """All processes but zombies, each with the pid of its parent."""
-    return _running_in_proc() if sys.platform == "linux" else _running_in_ps()
+def _running() -> dict[psutil.Process, int | None]:
+    """All processes but zombies, each with the pid of its parent if this user may see that.
+
+    `Process.children` fails if any process of the machine is unreadable, as where /proc is mounted with hidepid=1.
+    """
+    psutil.process_iter.cache_clear()  # it would skip a process that has the pid of an earlier one
+    found = psutil.process_iter(["ppid", "status", "create_time"])
+    return {each: each.info["ppid"] for each in found if each.info["status"] != psutil.STATUS_ZOMBIE}
 
 
-def _running_in_ps() -> dict[_Process, int]:
-    command = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat=", "-o", "lstart=")
-    environ = {"LC_ALL": "C", "TZ": "UTC"}
-    # In its own session, so that Ctrl-C does not cut the list short.
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environ, start_new_session=True) as ps:
-        rows = [line.split(maxsplit=3) for line in ps.communicate()[0].splitlines()]
-    return {
-        _Process(int(pid), calendar.timegm(time.strptime(started.strip()))): int(parent)
-        for pid, parent, state, started in rows
-        if not state.startswith("Z") and int(pid) != ps.pid
-    }
-
-
-def _running_in_proc() -> dict[_Process, int]:
-    parents = {}
-    for name in filter(str.isdigit, os.listdir("/proc")):
-        try:
-            state, parent, *rest = Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()
-        except (OSError, ValueError):
-            continue  # it has just exited
-        if state != b"Z":
-            parents[_Process(int(name), int(rest[17]))] = int(parent)
-    return parents
-
-
-def _children(parents: dict[_Process, int], pids: set[int]) -> set[_Process]:
+def _children(parents: dict[psutil.Process, int | None], pids: set[int]) -> set[psutil.Process]:
     return {each for each, parent in parents.items() if parent in pids}
 
 
-def _send(processes: set[_Process], number: int) -> None:
-    for each in sorted(processes, key=lambda each: (each.started_at, each.pid)):  # a shell before its command
-        with suppress(ProcessLookupError, PermissionError):  # it has exited, or belongs to another user
-            os.kill(each.pid, number)
+def _send(processes: set[psutil.Process], number: int) -> None:
+    for each in sorted(processes, key=lambda each: (each.create_time(), each.pid)):  # a shell before its command
+        with suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has exited, or belongs to another user
+            each.send_signal(number)

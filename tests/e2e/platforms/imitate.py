@@ -17,6 +17,7 @@ import time
 import urllib.request  # noqa: F401
 import uuid  # noqa: F401
 
+import psutil
 import uvloop  # noqa: F401
 
 _NOT_ON_MACOS = {
@@ -44,6 +45,7 @@ if __name__ == "__main__":
     for module, names in _NOT_ON_MACOS.items():
         for name in names.split():
             vars(module).pop(name, None)
+    psutil.PROCFS_PATH = "//proc"  # not hidden under this name: on macOS, psutil has its own way
     sys.addaudithook(_hide_files_and_functions)
     sys.platform, *sys.argv = sys.argv[1:]
     if sys.platform == "win32":
