@@ -10,7 +10,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.devcluster import table
@@ -165,10 +165,11 @@ def status(args: ParsedArgs) -> None:
     cluster = _open(args)
     as_json = args["output"] == "json"
     if args["watch"]:
-        if as_json or not sys.stdout.isatty():
-            _watch_plain(cluster, as_json)
-        else:
-            _watch_on_terminal(cluster)
+        with suppress(KeyboardInterrupt):  # the normal way to stop watching
+            if as_json or not sys.stdout.isatty():
+                _watch_plain(cluster, as_json)
+            else:
+                _watch_on_terminal(cluster)
         return
     view = view_of(cluster)
     if as_json:
@@ -187,7 +188,7 @@ def _watch_on_terminal(cluster: LocalCluster) -> None:
     from rich.live import Live
 
     changes, console = ChangeLog(), Console()
-    with _until_interrupted(), Live(console=console, auto_refresh=False) as live:
+    with Live(console=console, auto_refresh=False) as live:
         while True:
             view = view_of(cluster)
             changes.record(view, time.strftime("%H:%M:%S"), time.monotonic())
@@ -198,23 +199,13 @@ def _watch_on_terminal(cluster: LocalCluster) -> None:
 def _watch_plain(cluster: LocalCluster, as_json: bool) -> None:
     """For a pipe: one JSON line or one table after the other."""
     changes = ChangeLog()
-    with _until_interrupted():
-        while True:
-            view = view_of(cluster)
-            clock = time.strftime("%H:%M:%S")
-            events = "".join(f"{line}\n" for line in changes.record(view, clock, time.monotonic()))
-            write_stdout(table.as_json(view, cluster) if as_json else f"{table.as_text(view)}{events}\n")
-            sys.stdout.flush()
-            time.sleep(WATCH_INTERVAL_S)
-
-
-@contextmanager
-def _until_interrupted() -> Iterator[None]:
-    """Ctrl-C is the normal way to stop watching, so it is not an error."""
-    try:
-        yield
-    except KeyboardInterrupt:
-        pass
+    while True:
+        view = view_of(cluster)
+        clock = time.strftime("%H:%M:%S")
+        events = "".join(f"{line}\n" for line in changes.record(view, clock, time.monotonic()))
+        write_stdout(table.as_json(view, cluster) if as_json else f"{table.as_text(view)}{events}\n")
+        sys.stdout.flush()
+        time.sleep(WATCH_INTERVAL_S)
 
 
 @_subcommand

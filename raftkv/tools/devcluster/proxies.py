@@ -75,7 +75,7 @@ class LocalNetwork:
             raise StartError("no member is running", f"Start them: {typed(directory, 'start')}")
         if direct := [each.name for each in alive if not each.is_behind_proxy]:
             raise StartError(
-                f"there is no proxy for {', '.join(direct)} (started with --direct, or by an older raftkv)",
+                f"there is no proxy for {', '.join(direct)} (started with --direct)",
                 f"A restart adds it: {typed(directory, 'restart', *direct)}",
             )
 
