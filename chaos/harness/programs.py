@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bench.revision import commit_of
 from chaos import broken
 from chaos.errors import CannotRunError
 from raftkv.system.launcher.command import SETTING_PREFIXES, clean_environment
@@ -76,7 +77,8 @@ def program_of(subject: str, etcd: Path | None = None) -> Program:
         raise CannotRunError(f"unknown subject {subject!r}; choose from: {', '.join(subjects())}")
     output = json.loads(_output_of((sys.executable, "-m", "raftkv", "version", "-o", "json")))
     serve = ("serve", "--rpc-server=grpcio") if subject == "grpcio" else ("serve",)
-    return Program(subject, output["raftkv"], (*command, *serve), _SETTINGS, _RESTORE)
+    version = "+".join(filter(None, (output["raftkv"], commit_of(REPOSITORY))))
+    return Program(subject, version, (*command, *serve), _SETTINGS, _RESTORE)
 
 
 def _packaged_etcd() -> Path:
