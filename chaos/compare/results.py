@@ -21,6 +21,7 @@ COLUMNS: Final = {
     "lost_leases": "lost leases",
     "lost_watches": "lost watches",
 }
+_LOSSES: Final = ("lost_leases", "lost_watches")
 
 
 class Measurement(NamedTuple):
@@ -53,9 +54,9 @@ class Row(NamedTuple):
         noise = {"without_writes_s": noise_s, "elections": split_votes, "failed_calls": 2 * noise_s / CALL_INTERVAL_S}
         return [name for name in COLUMNS if getattr(self.raftkv, name) > getattr(self.etcd, name) + noise.get(name, 0)]
 
-    def cells(self) -> list[str]:
+    def cells(self, columns: Iterable[str] = COLUMNS) -> list[str]:
         cells = [self.fault, str(self.members)]
-        for name in COLUMNS:
+        for name in columns:
             cell = f"{getattr(self.raftkv, name)} / {getattr(self.etcd, name)}"
             cells.append(f"**{cell}** worse" if name in self.worse else cell)
         return cells
@@ -71,4 +72,9 @@ def time_without_writes(acknowledged_s: Iterable[float], start_s: float, end_s: 
 
 
 def table(rows: Sequence[Row]) -> str:
-    return markdown([["raftkv / etcd", "members", *COLUMNS.values()], *(row.cells() for row in rows)], labels=1)
+    """A column of losses in which neither subject has any becomes a line below the table."""
+    measurements = [each for row in rows for each in (row.raftkv, row.etcd)]
+    empty = [name for name in _LOSSES if rows and not any(getattr(each, name) for each in measurements)]
+    shown = {name: title for name, title in COLUMNS.items() if name not in empty}
+    text = markdown([["raftkv / etcd", "members", *shown.values()], *(row.cells(shown) for row in rows)], labels=1)
+    return f"{text}\n\nNeither had {' or '.join(COLUMNS[name] for name in empty)}." if empty else text

@@ -52,6 +52,12 @@ def test_only_random_timeouts_excuse_a_difference(etcd: Measurement, timers: int
     assert table([row]).count("** worse") == len(worse)
 
 
+def test_the_table_has_a_column_only_for_losses_that_occurred() -> None:
+    assert table([Row("pause", 3, 1, QUIET, QUIET)]).endswith("|\n\nNeither had lost leases or lost watches.")
+    header, *_, note = table([Row("pause", 3, 1, QUIET, QUIET._replace(lost_leases=1))]).splitlines()
+    assert (header.endswith("| lost leases |"), note) == (True, "Neither had lost watches.")
+
+
 class FakeClient:
     """Its reads fail, one lease is left, and its watch delivers the given revisions or errors."""
 
