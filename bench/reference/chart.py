@@ -1,4 +1,4 @@
-"""Draws the headline of each row as a bar: how many times better than the first subject the others are."""
+"""Draws the headline of each row as a bar: how many times better than etcd the others are."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from html import escape
 from itertools import cycle
 from typing import Final
 
-from bench.reference.metrics import advantage, series_of
+from bench.reference.metrics import advantage, against_the_better_etcd, series_of
 from bench.reference.results import Results
 
 _WIDTH: Final = 820
@@ -19,7 +19,7 @@ _COLORS: Final = ("#8ab4e8", "#1f5fa8")
 def chart(results: Results) -> str:
     """SVG. The scale is logarithmic, so that half as good is as long a bar as twice as good."""
     baseline, subjects = results.names[0], results.ours
-    headlines = [series_of(results, row)[0] for row in results.plan.chosen_rows]
+    headlines = [against_the_better_etcd(series_of(results, row)[0]) for row in results.plan.chosen_rows]
     ratios = [[advantage(series, subject, baseline) or 1.0 for subject in subjects] for series in headlines]
     exponents = [math.log2(ratio) for row in ratios for ratio in row]
     low, high = math.floor(min(-1, *exponents)), math.ceil(max(1, *exponents))

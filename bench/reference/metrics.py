@@ -93,6 +93,12 @@ def series_of(results: Results, row: Row) -> list[Series]:
     return all_series
 
 
+def against_the_better_etcd(series: Series) -> Series:
+    """The baseline of all that is published: ETCD has the control's values if they are better."""
+    is_control_better = (advantage(series, CONTROL, ETCD) or 0) > 1
+    return series._replace(values={**series.values, ETCD: series.values[CONTROL]}) if is_control_better else series
+
+
 def advantage(series: Series, subject: str, baseline: str) -> float | None:
     """How many times better than the baseline the subject is. Below 1 it is worse."""
     ratio = series.ratio(subject, baseline)

@@ -10,10 +10,10 @@ from typing import Final
 
 from bench.harness.errors import BenchError
 from bench.harness.publishing import PAGE, between_markers, check_committed
-from bench.harness.subjects import BUILT_IN, CONTROL, ETCD
+from bench.harness.subjects import BUILT_IN, ETCD
 from bench.harness.table import Series, comparison, markdown
 from bench.reference.chart import chart
-from bench.reference.metrics import BREAK_EVEN, advantage, caveats, series_of
+from bench.reference.metrics import BREAK_EVEN, advantage, against_the_better_etcd, caveats, series_of
 from bench.reference.results import Results, load
 from bench.reference.rows import Plan, Row
 
@@ -28,9 +28,15 @@ _SPEED_UNITS: Final = {"rate": ("/s",), "time": (" ms", " s")}
 
 
 def full_report(results: Results, *, is_brief: bool = False) -> str:
-    """`is_brief`: give only the range of the estimated break-even cores."""
-    plan = results.plan
-    all_series = [series for row in plan.chosen_rows for series in series_of(results, row)]
+    """`is_brief`: show only the better etcd, only the range of the estimated break-even cores, and no p99 where it
+    only follows the rate.
+    """
+    plan, names = results.plan, results.names
+    all_series = [
+        series._replace(workload=f"`{row.name}`: {row.title}")
+        for row in plan.chosen_rows
+        for series in series_of(results, row)
+    ]
     subjects = (
         f"{each.name}: {each.version}{f', `{each.remark}`' if each.remark else ''}" for each in results.subjects
     )
@@ -47,49 +53,51 @@ def full_report(results: Results, *, is_brief: bool = False) -> str:
     ]
     if is_brief:
         estimates = [series for series in all_series if series.metric == BREAK_EVEN]
-        all_series = [series for series in all_series if series not in estimates]
+        with_rate = {series.workload for series in all_series if series.metric == "rate"}
+        hidden = estimates + [
+            series for series in all_series if series.metric == "p99" and series.workload in with_rate
+        ]
+        all_series = [against_the_better_etcd(series) for series in all_series if series not in hidden]
+        all_series = [series._replace(metric=series.metric.removesuffix(" per operation")) for series in all_series]
+        names = [ETCD, *results.ours]
         cores = {name: [each for series in estimates if (each := series.median(name))] for name in results.ours}
         ranges = ", ".join(f"{name} {min(each):.1f} to {max(each):.1f}" for name, each in cores.items() if each)
-        notes.insert(0, f"Break-even cores: {ranges}. `make bench BENCH=report` prints them for each row.")
-    return comparison(all_series, results.names) + "\n\n" + "\n".join(f"- {note}" for note in notes)
+        notes.insert(0, f"Break-even cores: {ranges}.")
+    return comparison(all_series, names) + "\n\n" + "\n".join(f"- {note}" for note in notes)
 
 
 def summary(results: Results) -> str:
     """Each store's values for the headlines of SUMMARY_ROWS and for the worst results, then the method."""
     plan, ours = results.plan, results.ours
-    by_row = {row.name: _against_the_faster_etcd(results, row) for row in plan.chosen_rows}
+    by_row = {row.name: _summary_series(results, row) for row in plan.chosen_rows}
     shown = {_label(by_row[name][0]): by_row[name][0] for name in SUMMARY_ROWS if name in by_row}
     remarks = {}
     for kind, units in _SPEED_UNITS.items():
         candidates = [series for of_row in by_row.values() for series in of_row if series.unit in units]
         worst = {name: min(candidates, key=partial(_advantage_over_etcd, name)) for name in ours}
         for series in worst.values():
-            whose = " and ".join(name for name in ours if worst[name] is series)
+            whose = " and ".join(f"{name}'s" for name in ours if worst[name] is series)
             shown[_label(series)] = series
-            remarks[_label(series)] = f" (**worst {kind}** of {whose})"
+            remarks[_label(series)] = f" ({whose} **weakest {kind}**)"
     lines = [["", f"etcd {results.subjects[0].version}", *(f"raftkv, {name}" for name in ours)]]
     lines += [[label + remarks.get(label, ""), *map(series.value, (ETCD, *ours))] for label, series in shown.items()]
     method = (
         f"{_cluster(plan)}, unless a row says otherwise, share {results.machine.cores} cores with the load,"
-        " and take turns with etcd's.\nWhere two clusters of etcd ran, the faster one counts\n"
+        " and take turns with etcd's.\nWhere two clusters of etcd ran, the faster one counts."
+        " *Weakest* is relative to etcd\n"
         f"([method, noise and all results]({PAGE}), commit {results.commit})."
     )
     return "\n".join([markdown(lines, labels=1), "", method, *filter(None, [results.remark])])
 
 
-def _against_the_faster_etcd(results: Results, row: Row) -> list[Series]:
-    """The row's series under a title that names its site. In each, ETCD has the control's values if they are better."""
+def _summary_series(results: Results, row: Row) -> list[Series]:
+    """The row's series under a title that names its site."""
     title = row.title
     if row.site.is_single and "one member" not in title:
         title += ", one member"
     if row.site.has_slow_disk:
         title += ", slow disk"
-    all_series = []
-    for series in series_of(results, row):
-        is_control_faster = (advantage(series, CONTROL, ETCD) or 0) > 1
-        values = {**series.values, ETCD: series.values[CONTROL]} if is_control_faster else series.values
-        all_series.append(series._replace(workload=title, values=values))
-    return all_series
+    return [against_the_better_etcd(series)._replace(workload=title) for series in series_of(results, row)]
 
 
 def _advantage_over_etcd(subject: str, series: Series) -> float:

@@ -165,7 +165,8 @@ class _Trial:
                 raise LoadError(f"{self._activity}: {error}") from None
             seconds = perf_counter() - started_s
         self._steps[title] = Step(seconds, sampler.peaks)
-        self._progress.done(f"{self._activity} {seconds:,.1f} s, {sampler.peaks.disk_bytes / 1e9:,.2f} GB on disk")
+        peaks = ", ".join(f"{metric} {read(self._steps[title]):,.0f}{unit}" for metric, unit, read in _PEAKS)
+        self._progress.done(f"{self._activity} {seconds:,.1f} s, {peaks}")
 
     async def _kill_under_load(self) -> None:
         """The rate is fixed, so that all subjects have the same amount to recover."""
@@ -190,9 +191,11 @@ class _Trial:
             raise LoadError(f"{self._server.program.name} has {number:,} of {self._stock.number:,} objects")
 
 
-_METRICS: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
+_TIMES: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
     ("time", " s", lambda step: step.seconds),
     ("worst put", " ms", lambda step: step.worst_put_ms),
+)
+_PEAKS: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
     ("peak disk", " MB", lambda step: step.peaks.disk_bytes / 1e6),
     ("peak anonymous memory", " MB", lambda step: step.peaks.anon_bytes / 1e6),
     ("peak resident memory", " MB", lambda step: step.peaks.rss_bytes / 1e6),
@@ -200,9 +203,20 @@ _METRICS: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
 
 
 def series_of(findings: Mapping[str, Mapping[str, Step]]) -> list[Series]:
-    return [
+    """The times of each step, then the highest peaks of any step."""
+    times = [
         Series(title, metric, unit, {subject: [read(steps[title])] for subject, steps in findings.items()})
         for title in STEPS
-        for metric, unit, read in _METRICS
+        for metric, unit, read in _TIMES
         if any(read(steps[title]) for steps in findings.values())
     ]
+    peaks = [
+        Series(
+            "all steps",
+            metric,
+            unit,
+            {subject: [max(map(read, steps.values()))] for subject, steps in findings.items()},
+        )
+        for metric, unit, read in _PEAKS
+    ]
+    return times + peaks

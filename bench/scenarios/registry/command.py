@@ -34,12 +34,18 @@ def _per_call_us(cores: float, window: LoadResult) -> float | None:
 
 
 _LOOP_BUSY, _LOOP_PER_CALL = _LOOP_METRICS = ("event loop busy", "event loop per call")
+_CALLS, _WATCHES, _PAGED, _STREAMED = _BOUNDED_METRICS = (
+    "p99 of calls",
+    "p99 of watch events",
+    "list in pages",
+    "list as a stream",
+)
 _METRICS: Final[tuple[tuple[str, str, Callable[[Result], float | None]], ...]] = (
     ("calls", "/s", lambda result: result.window.operations / result.window.seconds),
-    ("p99 of calls", " ms", lambda result: result.call_p99_ms),
-    ("p99 of watch events", " ms", lambda result: result.watch_p99_ms),
-    ("list in pages", " s", lambda result: result.paged_list_s),
-    ("list as a stream", " s", lambda result: result.streamed_list_s),
+    (_CALLS, " ms", lambda result: result.call_p99_ms),
+    (_WATCHES, " ms", lambda result: result.watch_p99_ms),
+    (_PAGED, " s", lambda result: result.paged_list_s),
+    (_STREAMED, " s", lambda result: result.streamed_list_s),
     ("compaction", " s", lambda result: result.compaction_s),
     (_LOOP_BUSY, " %", lambda result: result.window.loop_cores * 100),
     ("member CPU", " cores", lambda result: result.window.server_cores),
@@ -69,7 +75,6 @@ def add_commands(commands: Commands) -> None:
     add(
         "--bindings", type=positive_int, metavar="N", help=f"a minute; default: {scale.BINDINGS_PER_NODE} for each node"
     )
-    add("--max-busy", type=positive, metavar="PERCENT", help="has no effect: a size only has to be in time")
     add("--rounds", type=positive_int, default=1, metavar="N", help="default %(default)s")
     add("--seconds", type=positive, default=60.0, metavar="S", help="of warm-up, then measured; default %(default)g")
     subjects.add_options(parser)
@@ -132,20 +137,32 @@ def _largest_size(by_size: Mapping[Scale, Outcomes], name: str) -> str:
 
 
 def report(by_size: Mapping[Scale, Outcomes], programs: Sequence[Program]) -> str:
-    """A Markdown table, and notes on the sizes, the errors and the subjects."""
+    """A Markdown table, and notes on the sizes, the errors and the subjects.
+
+    A size that only one of several subjects ran has nothing to compare, so it gets a note instead of rows.
+    """
     lines, notes = [["nodes", "metric", *(program.name for program in programs)]], []
     for size, outcomes in by_size.items():
-        verdicts = (_verdict(outcomes[each.name], size) if each.name in outcomes else "" for each in programs)
-        lines += [[f"{size.nodes:,}", "in time", *verdicts], *_metric_lines(outcomes, programs)]
-        notes.append(
-            f"{size}. Bounds: {scale.CALL_BOUND_MS:g} ms for calls, {scale.WATCH_BOUND_MS:,g} ms for watch events,"
-            f" {size.list_bound_ms / 1000:g} s for a list."
-        )
+        note = f"{size}. A list may take {size.list_bound_ms / 1000:g} s."
+        if len(outcomes) == 1 < len(programs):
+            note += f" {_sole_result(next(each for each in programs if each.name in outcomes), outcomes, size)}"
+        else:
+            verdicts = (_verdict(outcomes[each.name], size) if each.name in outcomes else "" for each in programs)
+            lines += [[f"{size.nodes:,}", "in time", *verdicts], *_metric_lines(outcomes, programs)]
+        notes.append(note)
         for name, rounds in outcomes.items():
             notes += [f"{name} at {size.nodes:,} nodes: {error}" for error in map(_error, rounds) if error]
+    notes.append(
+        f"The p99 may be {scale.CALL_BOUND_MS:g} ms for calls, and {scale.WATCH_BOUND_MS:,g} ms for watch events."
+    )
     notes.append(f"The most nodes in time: {'; '.join(_largest_size(by_size, each.name) for each in programs)}.")
     notes.append("; ".join(f"{program.name}: {program.version}" for program in programs) + ".")
     return markdown(lines, labels=2) + "\n" + "".join(f"\n- {note}" for note in notes)
+
+
+def _sole_result(program: Program, outcomes: Outcomes, size: Scale) -> str:
+    cells = (f"{metric} {cell}" for _, metric, cell in _metric_lines(outcomes, [program]) if metric in _BOUNDED_METRICS)
+    return f"{program.name} in time: {_verdict(outcomes[program.name], size)}; {', '.join(cells)}."
 
 
 def _metric_lines(outcomes: Outcomes, programs: Sequence[Program]) -> Iterator[list[str]]:

@@ -20,6 +20,7 @@ from bench.harness.servers import REPOSITORY, raftkv_program, running
 from bench.harness.status import connect, wait_leader
 from bench.reference import report
 from bench.reference.alternation import alternate
+from bench.reference.chart import chart
 from bench.reference.generators import go_client, parse_tool_output
 from bench.reference.metrics import series_of
 from bench.reference.results import Measurement, Results, Subject, load
@@ -167,10 +168,10 @@ def test_the_summary_shows_the_worst_rate_and_time_of_each_subject(
         ("stm", "control", {"p99_ms": 900}),
         ("keys-busy", "pure", {"written_bytes": 2e9, "cpu_s": 6000}),
     )
-    assert {each for each in labels if "worst" in each} == {
-        "fill with 10 KB objects: rate (**worst rate** of pure and compiled)",
-        f"{label} (**worst time** of pure)",
-        "benchmark lease-keepalive, one member: p99 (**worst time** of compiled)",
+    assert {each for each in labels if "weakest" in each} == {
+        "fill with 10 KB objects: rate (pure's and compiled's **weakest rate**)",
+        f"{label} (pure's **weakest time**)",
+        "benchmark lease-keepalive, one member: p99 (compiled's **weakest time**)",
     }
 
 
@@ -183,8 +184,16 @@ def test_the_summary_compares_with_the_faster_etcd(faster: str) -> None:
     )
     assert rows["get 256 B, 1,000 clients: rate"] == ["200/s", "100/s", "100/s"]
     assert rows["kill -9 of the leader: time without writes"] == ["0.500 s", "1.00 s", "1.00 s"]
-    assert rows["lease grant + put: rate (**worst rate** of pure and compiled)"] == ["400/s", "100/s", "100/s"]
-    assert rows["lease grant + put: p99 (**worst time** of pure and compiled)"] == ["1.00 ms", "5.00 ms", "5.00 ms"]
+    assert rows["lease grant + put: rate (pure's and compiled's **weakest rate**)"] == ["400/s", "100/s", "100/s"]
+    assert rows["lease grant + put: p99 (pure's and compiled's **weakest time**)"] == ["1.00 ms", "5.00 ms", "5.00 ms"]
+
+
+@pytest.mark.parametrize("faster", ["etcd", "control"])
+def test_the_page_and_the_chart_have_the_baseline_of_the_summary(faster: str) -> None:
+    results = run_with(*(Measurement("get", faster, number, {"operations": 2000}) for number in (1, 2)))
+    line = next(each for each in report.full_report(results, is_brief=True).splitlines() if "`get`" in each)
+    assert [cell.strip() for cell in line.split("|")[3:-1]] == ["200/s", *2 * ["100/s (0.50x, 0.50-0.50)"]]
+    assert chart(results).count(">0.50<") == 2
 
 
 def test_the_summary_has_the_values_of_both_stores_with_their_units() -> None:

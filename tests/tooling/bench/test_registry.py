@@ -68,15 +68,17 @@ def test_each_subject_stops_at_the_largest_size_that_fits(
         subjects, "chosen", lambda _: [Program("etcd", "1", (), is_etcd=True), Program("ours", "2", ())]
     )
     monkeypatch.setattr(command, "_run_round", lambda program, size, *_: outcomes.pop((program.name, size)))
-    assert main(["registry", "--nodes=2000,3000,5000,4000", "--max-busy=70"]) == 0
+    assert main(["registry", "--nodes=2000,3000,5000,4000"]) == 0
     assert not outcomes
     output = capsys.readouterr().out
     lines = table(output)
     assert [line for line in lines if line[1] == "in time"] == [
         ["5,000", "in time", "no (errors)", "no (calls)"],
         ["4,000", "in time", "no (lists)", "yes"],
-        ["3,000", "in time", "yes", ""],
     ]
+    assert (
+        "A list may take 9 s. etcd in time: yes; p99 of calls 125 ms, p99 of watch events 1,500 ms, list in" in output
+    )
     assert ["", "event loop busy", "", "80.0 %"] in lines
     assert ["", "CPU per call", "300 µs", "300 µs (1.00x)"] in lines
     assert "- etcd at 5,000 nodes: it has exited" in output

@@ -8,6 +8,7 @@ import pytest
 from bench import etcd, pods
 from bench.cli import main
 from bench.harness import publishing
+from bench.harness.peaks import Peaks
 from bench.harness.servers import REPOSITORY, Cluster, Program
 from bench.kubernetes import programs
 from bench.revision import commit_of
@@ -31,6 +32,13 @@ def test_scenario_prints_its_table(
     output = capsys.readouterr()
     assert row in output.out, output.err
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_large_store_reports_the_highest_peak_of_any_step() -> None:
+    steps = dict.fromkeys(large.STEPS, large.Step(1, Peaks(disk_bytes=10**6, anon_bytes=10**6, rss_bytes=10**6)))
+    steps[large.SAVE] = large.Step(1, Peaks(disk_bytes=5 * 10**6, anon_bytes=0, rss_bytes=0))
+    peaks = [each.value("etcd") for each in large.series_of({"etcd": steps}) if each.metric.startswith("peak")]
+    assert peaks == ["5.00 MB", "1.00 MB", "1.00 MB"]
 
 
 @pytest.fixture
