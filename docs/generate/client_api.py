@@ -44,6 +44,8 @@ _CLASSES: Final = (
 )
 """The classes that have their own section. Other exported classes get one line each."""
 _CONSTRUCTED_BY_USERS: Final = (client.Client, client.Key)
+_TRIVIAL_WORDS: Final = 3
+"""A method's summary of this length only repeats its name, as "Delete a user." does."""
 
 
 def render() -> str:
@@ -78,7 +80,10 @@ def _members(cls: type) -> Iterator[str]:
             yield f"- `{name}: {member.fget.__annotations__['return']}`: {_summary(member)}"
         else:
             function = getattr(cls, name)
-            yield f"- `{_signature(name, function)}`: {_summary(function)}"
+            summary = _summary(function)
+            yield f"- `{_signature(name, function)}`" + (
+                f": {summary}" if len(summary.split()) > _TRIVIAL_WORDS else ""
+            )
 
 
 def _signature(name: str, function: Callable[..., Any]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from raftkv.config.kinds import LIST
 from raftkv.config.settings import Group, Setting, Status
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 
@@ -23,12 +24,11 @@ _INTRODUCTION: Final = """\
 
 - **Set each setting only once.** It is an error to use both a flag and its environment variable, or both an old
   `--experimental-` name and its new name. An empty variable counts as unset.
-- **A file replaces everything else.** With a configuration file, all other flags and variables are ignored, and a
-  warning lists them.
+- **A file replaces all other flags and variables.** A warning lists them.
 - **`RAFTKV_DEFAULTS` replaces built-in defaults.** It holds space-separated flags that all three sources override.
   [The image](../operations/containers.md#the-images) uses it.
-- **Nothing is ignored silently.** An unknown flag is an error that suggests the closest name. Unknown YAML keys and
-  `ETCD_*` variables are logged, and so are settings that have no effect in raftkv, with the reason.
+- **Nothing is ignored silently.** An unknown flag is an error. Unknown YAML keys and `ETCD_*` variables are logged, and
+  so are [settings without effect](#settings-without-effect).
 - **Protection is never ignored.** A setting that asks for it, but would have no effect,
   [stops the start](../operations/security.md#settings-that-stop-the-start).
 - **All problems are reported together**, with line numbers if they are in a file.
@@ -38,7 +38,7 @@ Exit codes: 0 after a clean shutdown, 2 for an unknown flag or an unparsable fla
 ## Value syntax
 
 Flags, variables and the file use the same syntax. Spaces, carriage returns and quotes around a value are removed,
-because Compose files, env files and templates tend to add them. Only `discovery-password` is used verbatim.
+because env files and templates tend to add them. Only `discovery-password` is used verbatim.
 systemd and Docker pass an inline `# comment` of an env file as part of the value. It is removed from a variable that is
 invalid with it. In a name, token, password or directory it stays, with a warning.
 
@@ -57,16 +57,17 @@ invalid with it. In a name, token, password or directory it stays, with a warnin
   millisecond logs a warning, because it was probably meant in seconds.
 - Listen URLs need an IP address or `localhost`.
 - `initial-cluster` and `feature-gates` may be YAML maps: `n1: http://10.0.0.1:2380`.
-- The file may be UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
+- The file may be UTF-8, or UTF-16 with a byte-order mark.
 
 ## Files written for etcd
 
 etcd's sample file, and files written for etcd 3.3 or later, work unchanged. Settings that etcd has removed, such as
-`enable-v2`, have no effect, and one warning lists them. A few
+`enable-v2`, only cause a warning. A few
 [are errors](../guide/drop-in.md#settings-that-only-etcd-accepts). TLS settings may also appear at the top level of the
 file, under their flag names.
 
-Below, settings marked *raftkv only* do not exist in etcd.
+Below, each setting has its flag and its variable. Some also have an old `--experimental-` flag, or a further key in the
+file, where a dot stands for nesting. Settings marked *raftkv only* do not exist in etcd.
 """
 
 _GATES: Final = """\
@@ -81,8 +82,8 @@ unknown name is an error.
 
 
 _COLUMNS: Final = """\
-| Setting | Type | Default | Description |
-|---|---|---|---|
+| Setting | Default | Description |
+|---|---|---|
 """
 
 _WITHOUT_EFFECT: Final = """\
@@ -106,27 +107,26 @@ def render() -> str:
 
 
 def _row(setting: Setting) -> str:
-    choices = ", ".join(f"`{choice}`" for choice in setting.choices if choice)
+    names = (f"--{setting.name}", setting.env, *(f"--{alias}" for alias in setting.aliases), *setting.yaml[:1])
+    default = setting.default_note or setting.default
     cells = (
-        f"`--{setting.name}`<br>`{setting.env}`",
-        setting.kind.name,
-        f"`{setting.default_note or setting.default or '(empty)'}`",
-        setting.help + (f" One of {choices}." if choices else "") + _other_names(setting) + _unsupported(setting),
+        "<br>".join(f"`{name}`" for name in names),
+        f"`{default}`" if default else "",
+        " ".join(_description(setting)),
     )
     return "| " + " | ".join(_cell(cell) for cell in cells) + " |\n"
 
 
-def _other_names(setting: Setting) -> str:
-    notes = [f" Old name: `--{alias}`." for alias in setting.aliases]
-    if setting.yaml:
-        notes.append(f" In the file, also `{setting.yaml[0]}`.")
+def _description(setting: Setting) -> Iterator[str]:
+    yield setting.help
+    if choices := ", ".join(f"`{choice}`" for choice in setting.choices if choice):
+        yield f"One of {choices}."
+    if setting.kind is LIST:  # the other types are plain from the name or the default
+        yield "A list."
     if setting.deprecated:
-        notes.append(f" Deprecated: {setting.deprecated}.")
-    return "".join(notes)
-
-
-def _unsupported(setting: Setting) -> str:
-    return " **Not supported**: setting it is an error." if setting.status() is Status.UNSUPPORTED else ""
+        yield f"Deprecated: {setting.deprecated}."
+    if setting.status() is Status.UNSUPPORTED:
+        yield "**Not supported**: setting it is an error."
 
 
 def _rows_without_effect() -> Iterator[str]:

@@ -8,6 +8,7 @@ from raftkv.observability.metrics import etcd_families
 from raftkv.observability.metrics.exposition import go_number
 from raftkv.observability.metrics.family import Family, Kind
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES, PROCESS_FAMILIES
+from raftkv.tools.backup.health import _FAMILIES as BACKUP_FAMILIES
 
 HEAD = """\
 # Metrics
@@ -22,6 +23,9 @@ etcd's metrics keep their names, types, labels and buckets, so its dashboards an
 [those that raftkv does not have](#metrics-of-etcd-that-raftkv-does-not-have). Member IDs in labels are lowercase hex.
 Labelled series appear on first use, except the `grpc_server_*` counters, which start at 0 for every method and code.
 `grpc_server_handling_seconds` needs `--metrics=extensive`, as in etcd.
+
+Unless its row says otherwise, a metric with buckets is a histogram, one that ends in `_total` is a counter, and any
+other is a gauge.
 """
 
 SECTIONS = (
@@ -37,8 +41,15 @@ SECTIONS = (
 PROCESS = """
 There are also `process_cpu_seconds_total`, `process_open_fds`, `process_max_fds`, `process_virtual_memory_bytes`,
 `process_resident_memory_bytes` and `process_start_time_seconds`, as in every Prometheus client, and Python's
-`python_info` and `python_gc_*` instead of Go's `go_*`. Resident memory includes memory-mapped database pages, which the
-kernel reclaims under memory pressure.
+`python_info` and `python_gc_*` instead of Go's `go_*`. [Resident memory](../operations/setup.md#memory) includes the
+database.
+"""
+
+BACKUP_HEAD = """
+## Backup service
+
+[`raftkv backup run`](../operations/backup.md) serves these on `--listen-metrics`.
+
 """
 
 ABSENT_HEAD = """
@@ -62,6 +73,8 @@ def _parts() -> Iterator[str]:
         yield f"\n## {title}\n\n"
         yield from _table(families)
     yield PROCESS
+    yield BACKUP_HEAD
+    yield from _table(BACKUP_FAMILIES)
     yield ABSENT_HEAD
     by_reason: dict[str, list[str]] = {}
     for name, why in etcd_families.ABSENT:
@@ -71,13 +84,15 @@ def _parts() -> Iterator[str]:
 
 
 def _table(families: Iterable[Family]) -> Iterator[str]:
-    yield "| name | type | labels | meaning |\n|---|---|---|---|\n"
+    yield "| name and labels | meaning |\n|---|---|\n"
     for family in families:
-        labels = ", ".join(f"`{name}`" for name in family.labels)
+        labels = f"{{{', '.join(family.labels)}}}" if family.labels else ""
         text = family.help.replace("|", r"\|")
         if family.kind is Kind.HISTOGRAM:
             first, second, last = (go_number(family.bounds[at]) for at in (0, 1, -1))
             text += f" Buckets {first}, {second} … {last}."
+        elif (family.kind is Kind.COUNTER) != family.name.endswith("_total"):
+            text += f" A {family.kind.value}."
         if family.differs:
             text += f" *In raftkv:* {family.differs}"
-        yield f"| `{family.name}` | {family.kind.value} | {labels} | {text} |\n"
+        yield f"| `{family.name}{labels}` | {text} |\n"

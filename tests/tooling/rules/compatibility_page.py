@@ -16,6 +16,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
+from docs.generate.wrapping import wrap
 from tests.differential.differ import known
 from tests.support.etcd_tools import ETCDCTL_VERSIONS
 from tests.tooling.rules import rule_list
@@ -27,14 +28,14 @@ _PAGE_HEAD: Final = """\
 
 <!-- Written by `make compatibility`; edit tests/tooling/rules/rules.toml and tests/differential/differ/known.py. -->
 
-raftkv serves the client API of etcd 3.7: the same messages, error texts, flags and HTTP paths. This page lists where it
-differs, and which clients were tested. `make compatibility` tests each rule of the API, and writes the results to
-`build/compatibility.md`, with what older releases of etcd do differently.
+raftkv serves the client API of etcd 3.7: the same messages, error texts, flags and HTTP paths. `make compatibility`
+tests each rule of the API, and writes the results to `build/compatibility.md`, with what older releases of etcd do
+differently.
 [etcd's own end-to-end tests](../internals/reliability.md#etcds-own-tests) run on raftkv too.
 """
 _ETCDCTL: Final = (
     f"| etcdctl | {', '.join(ETCDCTL_VERSIONS)} | keys, transactions, watches, leases, locks, users and maintenance:"
-    " `tests/differential/etcdctl` compares its output on raftkv and on etcd |  |"
+    " `tests/differential/etcdctl` compares its output on raftkv and on etcd |"
 )
 _EVIDENCE_HEAD: Final = """\
 # Evidence of compatibility
@@ -148,9 +149,10 @@ def differences(rules: RuleList) -> str:
     every = [row for row in rows if not row.before and row.rule not in excepted]
     intentional = [(_area(ids[0], rules), reason) for (status, reason), ids in _exceptions(rules) if status == DIFFERS]
     intentional += [(_area(row.rule, rules), _sentence(row.reason)) for row in every]
-    order = {area: place for place, area in enumerate(_AREAS.values())}
-    lines = ["## Differences from etcd 3.7\n", "| Subject | raftkv |", "|---|---|"]
-    lines += [f"| {area} | {_cell(reason)} |" for area, reason in sorted(intentional, key=lambda row: order[row[0]])]
+    lines = ["## Differences from etcd 3.7"]
+    for area in dict.fromkeys(_AREAS.values()):
+        if items := [f"- {reason}" for each, reason in intentional if each == area]:
+            lines += ["", f"### {area}", "", *map(wrap, items)]
     return "\n".join([*lines, ""])
 
 
@@ -270,11 +272,15 @@ def _clients(tests: Mapping[str, Record]) -> str:
             by_outcome.setdefault(record["outcome"], set()).add(f"{what}{note}")
     if not found:
         return ""
-    lines = ["## Clients\n", "| Client | Version | Works | Fails or not tested |", "|---|---|---|---|", _ETCDCTL]
+    lines = ["## Clients\n", "| Client | Version | Works |", "|---|---|---|", _ETCDCTL]
+    first_with: dict[str, str] = {}
     for (name, version), outcomes in sorted(found.items()):
         works = "; ".join(sorted(outcomes.pop("passed", ())))
+        if works and first_with.setdefault(works, name) != name:
+            works = f"the same as {first_with[works]}"
         rest = "; ".join(f"{outcome}: {what}" for outcome, whats in sorted(outcomes.items()) for what in sorted(whats))
-        lines.append(f"| {name} | {version} | {_cell(works)} | {_cell(rest)} |")
+        note = f". **Fails or not tested:** {rest}" if rest else ""
+        lines.append(f"| {name} | {version} | {_cell(works + note)} |")
     return "\n".join([*lines, ""])
 
 
