@@ -9,7 +9,8 @@ from typing import Final
 import pytest
 
 ROOT: Final = Path(__file__).parents[3]
-PAGES: Final = [page for pattern in ("*.md", "docs/**/*.md", "[a-z]*/README.md") for page in sorted(ROOT.glob(pattern))]
+_PATTERNS: Final = ("*.md", "docs/**/*.md", "[a-z]*/README.md", "chaos/contributing.md")
+PAGES: Final = [page for pattern in _PATTERNS for page in sorted(ROOT.glob(pattern))]
 _FILE: Final = re.compile(r"`((?:[\w.-]+/)+[\w-]+\.(?:py|sh|yaml|toml))`")
 _LINK: Final = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]*))?\)")
 _HEADING: Final = re.compile(r"^#+ (.+)$", re.MULTILINE)
