@@ -78,10 +78,10 @@ def unanswered(link, direct, write):
         yield outcome
 
 
-def build_go_example(program, tmp_path_factory, *, is_test=False):
-    """Builds `program` from the Go files in its directory, and returns its path."""
+def build_go_test(program, tmp_path_factory):
+    """Builds the test `program` from the Go files in its directory, and returns its path."""
     # With the module of the Go client's tests, both share their downloads and compiled packages.
     for file in (MODULE, MODULE.with_suffix(".sum")):
         shutil.copy(file, program.parent)
     lock = tmp_path_factory.getbasetemp().parent / "go-client.lock"
-    return go_build.build("the guide's Go example", program.parent, ".", program, lock, is_test=is_test)
+    return go_build.build("the guide's Go example", program.parent, ".", program, lock, is_test=True)

@@ -5,18 +5,16 @@ import sys
 
 import pytest
 
-from tests.e2e.testing.support import build_go_example
-from tests.support.manual import blocks, examples, section
+from tests.support.cli import raftkv_script
+from tests.support.manual import blocks, section
 
 PAGE = "docs/guide/testing.md"
-MISTAKES = section(PAGE, "Three mistakes, and the tests that find them")
+MISTAKES = section(PAGE, "Two mistakes, and the tests that find them")
 
 SCRIPTS = [each for each in blocks("python", section(PAGE)) if "raftkv.testing" in each]
 TESTS, CONFTEST = blocks("python", section(PAGE, "With pytest"))
 IMPORTS, *MISTAKE_TESTS = blocks("python", MISTAKES)
-APPLICATIONS = dict(
-    zip(("lock", "write", "watch"), zip(blocks("diff", MISTAKES), MISTAKE_TESTS, strict=True), strict=True)
-)
+APPLICATIONS = dict(zip(("lock", "watch"), zip(blocks("diff", MISTAKES), MISTAKE_TESTS, strict=True), strict=True))
 
 
 @pytest.mark.parametrize(
@@ -32,19 +30,13 @@ def test_fixtures(tmp_path):
     run("-m", "pytest", "-p", "no:cacheprovider", cwd=tmp_path)
 
 
-@pytest.mark.timeout(600)  # it may wait for another Go build, and compile with an empty cache
-def test_a_go_program_under_a_partition(tmp_path, tmp_path_factory):
-    text = section(PAGE, "Test a Go or Java program")
-    (program,) = blocks("go", text)
-    (test,) = blocks("python", text)
-    (tmp_path / "main.go").write_text(program)
+@pytest.mark.slow
+def test_another_program_under_a_partition(tmp_path, monkeypatch):
+    (test,) = blocks("python", section(PAGE, "Test a Go or Java program"))
     (tmp_path / "test_stock.py").write_text(test)
-    # The page's `go mod tidy` would fetch whichever client is the newest.
-    build_go_example(tmp_path / "stock", tmp_path_factory)
-
-    example = examples(text)[-1]
-    printed = run("-m", *example.command.split(), cwd=tmp_path)
-    assert example.shows(printed), printed
+    raftkv_script(tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    run("-m", "pytest", "-p", "no:cacheprovider", cwd=tmp_path)
 
 
 @pytest.mark.parametrize("mistake", APPLICATIONS)

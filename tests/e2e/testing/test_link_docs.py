@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from raftkv.testing import Cluster
-from tests.e2e.testing.support import build_go_example, served_link
+from tests.e2e.testing.support import build_go_test, served_link
 from tests.support.cli import run_cli
 from tests.support.manual import blocks, examples, section
 
@@ -29,13 +29,14 @@ def test_commands(link):
     urls = (link.control, *link.endpoints, *link.post("/reset")["targets"])
     ports = {str(shown): url.rpartition(":")[2] for shown, url in zip(PORTS, urls, strict=True)}
     session = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: ports[port[0]], COMMANDS)
-    for command, shown in examples(session):
-        program, *words = shlex.split(command)
+    for example in examples(session):
+        program, *words = shlex.split(example.command)
         if program == "curl":
-            assert link.request(f"{words[-2]} {words[-1].removeprefix(link.control)}")[1] == json.loads(shown)
+            _, body = link.request(f"{words[-2]} {words[-1].removeprefix(link.control)}")
+            assert body == json.loads(example.output)
         else:
             done = run_cli([*words, f"--address={link.control}"] if words[0] == "link" else words)
-            assert (done.stdout + done.stderr).decode() == shown
+            assert example.shows((done.stdout + done.stderr).decode()), done
 
 
 @pytest.fixture
@@ -45,7 +46,7 @@ def go_test(link, tmp_path, tmp_path_factory):
         (test,) = blocks("go", GO_EXAMPLE)
         (tmp_path / "sell.go").write_text("\n".join(line[1:] for line in diff.splitlines() if line[:1] != without))
         (tmp_path / "sell_test.go").write_text(test)
-        program = build_go_example(tmp_path / "shop", tmp_path_factory, is_test=True)
+        program = build_go_test(tmp_path / "shop", tmp_path_factory)
         variables = {"LINK": link.control, "MEMBER": link.post("/reset")["targets"][0]}
         return subprocess.run([program], env=variables, capture_output=True, text=True, check=False)
 
