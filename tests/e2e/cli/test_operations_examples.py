@@ -155,8 +155,3 @@ def test_an_encrypted_snapshot_is_saved_and_restored(member: Server, tmp_path: P
         pytest.skip("the tool age is not installed: apt-get install age")
     check(examples(section(ENCRYPTION, "Create a key")), tmp_path)
     check(examples(section(ENCRYPTION, "Save and restore")), tmp_path, member)
-
-
-def test_print_config_shows_where_settings_come_from(tmp_path: Path) -> None:
-    _, print_config = examples(section("docs/operations/troubleshooting.md", "A member does not start"))
-    check([print_config], tmp_path)

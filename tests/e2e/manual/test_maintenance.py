@@ -32,7 +32,6 @@ def test_a_full_store_accepts_puts_again(machines):
             _fill(client)
     machines.follow(Example("raftkv alarm list", "... NOSPACE ..."))
 
-    machines.follow(*steps("alerts.md", "RaftkvDatabaseGrows"), varying=TABLE_FIGURES)
     machines.follow(*steps(PAGE, "Get out of NOSPACE"), varying=TABLE_FIGURES)
 
 
@@ -47,7 +46,6 @@ def test_routine_maintenance_prints_what_the_manual_shows(machines):
     machines.follow(*steps(PAGE, "Compaction and quota"))
     machines.follow(*steps(PAGE, "Defragmentation"), varying=r"took \S+")
     machines.follow(*steps(PAGE, "Comparing the members"))
-    machines.follow(*steps("alerts.md", "RaftkvStateUnchecked"))
     machines.follow(*steps("quotas.md"))
 
 

@@ -51,11 +51,15 @@ def test_a_cluster_grows_to_five_and_a_member_is_removed(machines):
 
 
 def test_a_lost_member_replaces_itself(machines):
+    [status] = steps("health.md", "`raftkv status`")
+    for settings in machines.settings.values():
+        settings["RAFTKV_SUPERVISOR"] = "systemd:raftkv"
     machines.start_cluster()
     lost_id = _ids(machines)["db3"]
     machines.lose("db3")
 
-    machines.follow(*steps("alerts.md", "RaftkvMemberDown"))
+    findings, _, _ = status.output.partition("MEMBER")  # the table has measurements
+    machines.follow(status._replace(output=f"{findings}..."), varying=r"db\d is the leader")
     machines.follow(*steps(PAGE, "At the same address"))
 
     assert _ids(machines)["db3"] != lost_id
