@@ -16,6 +16,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from raftkv.config.env_files import client_value
+from raftkv.config.tidy import tidy
 from raftkv.tools.backup.errors import BackupError
 
 _log = logging.getLogger(__name__)
@@ -144,7 +145,4 @@ class Settings:
 
 def _cleaned(name: str, text: str) -> str:
     """A Secret often ends with a newline, `docker run --env-file` keeps quotes, and Windows editors add a BOM."""
-    value = client_value(name, text).removeprefix("\ufeff").strip()
-    if len(value) >= 2 and value[0] == value[-1] and value[0] in "'\"":
-        return value[1:-1].strip()
-    return value
+    return tidy(client_value(name, text))
