@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-from raftkv.config.passwords import MAX_PASSWORD_BYTES, NOT_UTF8, read_password
+from raftkv.config.passwords import MAX_PASSWORD_BYTES, read_password
 from raftkv.errors import ConfigError
 
 FILE_SETTING: Final = "initial-root-password-file"
@@ -85,8 +85,8 @@ class RootPassword:
         password = read_password(self.path) if self.path else self.text.rstrip("\r\n")
         if not password.strip():
             raise ValueError("its first line is empty" if self.path else "it is blank")
-        if re.search("[\0\ud800-\udfff]", password):  # UTF-16 without a byte order mark, or bytes of a variable
-            raise ValueError(NOT_UTF8)
+        if re.search("[\ud800-\udfff]", password):  # how Python keeps the invalid bytes of a variable
+            raise ValueError("it is not UTF-8 text")
         if len(password.encode()) > MAX_PASSWORD_BYTES:
             raise ValueError(f"the password is longer than {MAX_PASSWORD_BYTES} bytes, which is bcrypt's limit")
         return password

@@ -24,10 +24,10 @@ from raftkv.config.protection import PROTECTIVE
 from raftkv.config.settings import Group
 from raftkv.config.tables.retired import RETIRED
 from raftkv.config.tidy import tidy
-from raftkv.config.yamltext import compose, mistake
+from raftkv.config.yamltext import NULL, compose
 from raftkv.errors import ConfigError
 
-_NULL, _INT, _BOOL = (f"tag:yaml.org,2002:{name}" for name in ("null", "int", "bool"))
+_INT, _BOOL = (f"tag:yaml.org,2002:{name}" for name in ("int", "bool"))
 _NODE_NAMES: Final[Mapping[type, str]] = {yaml.SequenceNode: "a list", yaml.MappingNode: "a map"}
 _WANTED: Final[Mapping[str, str]] = {
     "string": "a string",
@@ -75,14 +75,9 @@ def read_yaml(path: Path) -> Inputs:
         raise ConfigError(f"--config-file {path} cannot be read: {why.strerror}") from None
     if len(raw) > MAX_FILE_BYTES:
         raise ConfigError(f"--config-file {path} is larger than 1 MiB, the limit for a configuration file")
-    root = compose(path, raw)
     inputs = Inputs(problems=Problems(str(path)))
-    if root is None or root.tag == _NULL:
-        return inputs
-    if not isinstance(root, yaml.MappingNode):
-        hint = mistake(raw.decode(errors="replace")) or "Write lines of the form name: value."
-        raise ConfigError(f"--config-file {path} is not a map of settings", hint)
-    _read_map(inputs, root, "")
+    if (root := compose(path, raw)) is not None:
+        _read_map(inputs, root, "")
     return inputs
 
 
@@ -107,7 +102,7 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
             _read_retired(inputs, key_path, value)
         elif key_path not in YAML_PATHS and key_path not in _MAPS:
             _read_unknown(inputs, key, prefix)
-        elif value.tag == _NULL:
+        elif value.tag == NULL:
             continue
         elif key_path in YAML_PATHS:
             _read_setting(inputs, key_path, value)
@@ -121,7 +116,7 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
 def _has_successor(node: yaml.MappingNode, ca_key: str) -> bool:
     """Whether trusted-ca-file is set beside ca-file. It makes clients show a certificate, as ca-file did."""
     successor = ca_key.replace("ca-file", "trusted-ca-file")
-    return any(key.value == successor and value.tag != _NULL and value.value for key, value in node.value)
+    return any(key.value == successor and value.tag != NULL and value.value for key, value in node.value)
 
 
 def _is_safe_to_ignore(key_path: str, meant: str) -> bool:
@@ -156,10 +151,10 @@ def _read_retired(inputs: Inputs, key_path: str, node: yaml.Node) -> None:
     """A setting that no longer exists is ignored, unless ignoring its value would be unsafe."""
     gone = RETIRED[key_path]
     value = tidy(node.value).lower() if isinstance(node, yaml.ScalarNode) else None
-    if gone.harmless and node.tag != _NULL and value not in gone.harmless:
+    if gone.harmless and node.tag != NULL and value not in gone.harmless:
         error = ConfigError(f"{key_path} no longer exists: {gone.why}", gone.instead)
         inputs.problems.add_parse_error(error, line=node.start_mark.line + 1)
-    elif node.tag != _NULL:
+    elif node.tag != NULL:
         inputs.no_effect[key_path] = gone.why
 
 
@@ -214,7 +209,7 @@ def _json_value(node: yaml.Node) -> int | str:
 
 
 def _texts(node: yaml.SequenceNode) -> list[str]:
-    return [_scalar(item) for item in node.value if item.tag != _NULL]
+    return [_scalar(item) for item in node.value if item.tag != NULL]
 
 
 def _scalar(node: yaml.Node, wanted: str = "a string") -> str:

@@ -5,7 +5,6 @@ No message here quotes a line of a key file or an argument that may be a private
 
 from __future__ import annotations
 
-import codecs
 import io
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -129,8 +128,11 @@ def _key_lines(file: str, hint: str) -> list[tuple[str, str]]:
             data = opened.read(_MAX_KEY_FILE_BYTES)
     except OSError as failure:
         raise EncryptionError(f"cannot read {file!r}: {failure.strerror}", hint) from None
-    # PowerShell redirects output as UTF-16.
-    text = data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8-sig", "replace")
+    text = data.decode("utf-8-sig", "replace")  # keys are ASCII and have a checksum; comments may be anything
+    if "\0" in text:
+        raise EncryptionError(
+            f"{file} is not UTF-8 text: it has zero bytes, as UTF-16 does", f"Save it as UTF-8. {hint}"
+        )
     lines = enumerate(map(str.strip, text.splitlines()), 1)
     found = [(f"line {number} of {file}", line) for number, line in lines if line and not line.startswith("#")]
     if not found:

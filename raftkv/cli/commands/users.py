@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.framework.connection import ask_password
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 from raftkv.cli.framework.program import program_name
-from raftkv.cli.framework.stdin import read_line
+from raftkv.cli.framework.stdin import as_password, read_line
 from raftkv.cli.output.gotext import go_bool
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
@@ -113,7 +113,7 @@ def change_password(session: Session) -> None:
 def _new_password(session: Session, name: str) -> str:
     """Prompts twice on a terminal. With --interactive=false, reads the first word of stdin."""
     if not session.flag("interactive"):
-        return (os.fsdecode(read_line()).split() or [""])[0]
+        return (as_password(read_line()).split() or [""])[0]
     password = ask_password(f"Password of {name}: ", _FROM_STDIN)
     if not password:
         raise CommandError("the password is empty", code=EXIT_BAD_ARGUMENTS)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, ArgumentError, CommandError
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag, ParsedArgs, by_name, store
 from raftkv.cli.framework.program import program_name
-from raftkv.cli.framework.stdin import first_line_of_file, read_hidden, read_prompted
+from raftkv.cli.framework.stdin import as_password, first_line_of_file, read_hidden, read_prompted
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.config.env_files import client_value, client_warnings
 from raftkv.config.nearest import nearest
@@ -186,8 +186,8 @@ def login_of(args: ParsedArgs) -> Login:
     name, colon, password = name.partition(":")
     if colon:
         return Login(name, password)
-    if program_name() != "etcdctl" and (line := first_line_of_file()):  # etcdctl prints its prompt first
-        return Login(name, os.fsdecode(line))
+    if program_name() != "etcdctl" and (password := as_password(first_line_of_file())):  # etcdctl prompts first
+        return Login(name, password)
     return Login(name, ask_password("Password: ", f"write --user {name}:PASSWORD"))
 
 
@@ -228,7 +228,7 @@ def ask_password(prompt: str, instead: str) -> str:
         raise ArgumentError("the password is missing", f"There is no terminal to prompt on: {instead}")
     if not line:
         raise CommandError("no password was entered", f"Try again, or {instead}")
-    return os.fsdecode(line.rstrip(b"\r\n"))
+    return os.fsdecode(line.rstrip(b"\r\n")) if sys.stdin.isatty() else as_password(line)
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import stat
 import sys
-from codecs import BOM_UTF8
 from contextlib import suppress
 from typing import Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_INPUT, CommandError
 from raftkv.cli.output.stdio import write_stderr, write_stdout
+from raftkv.config.passwords import decode_password
 from raftkv.display.escape import visible
 
 MAX_BYTES: Final = 1 << 31
@@ -43,8 +43,8 @@ def read_line() -> bytes:
 
 
 def first_line_of_file() -> bytes:
-    """Without a byte order mark and its line end. Empty unless stdin is a regular file that nothing has read yet: a
-    pipe may never end, and input that was read is a value."""
+    """Empty unless stdin is a regular file that nothing has read yet: a pipe may never end, and input that was read is
+    a value."""
     try:
         is_unread_file = stat.S_ISREG(os.fstat(sys.stdin.fileno()).st_mode) and sys.stdin.buffer.tell() == 0
     except OSError:
@@ -54,7 +54,15 @@ def first_line_of_file() -> bytes:
     # Not through the buffer, which would take the next lines from a child that inherits stdin.
     line = b"".join(os.pread(sys.stdin.fileno(), _CHUNK_BYTES, 0).splitlines(keepends=True)[:1])
     sys.stdin.buffer.seek(len(line))
-    return line.removeprefix(BOM_UTF8).rstrip(b"\r\n")
+    return line
+
+
+def as_password(line: bytes) -> str:
+    """For a line that was not typed. Raises CommandError."""
+    try:
+        return decode_password(line)
+    except ValueError as failure:
+        raise CommandError(f"cannot read the password from stdin: {failure}") from None
 
 
 def read_prompted(prompt: str) -> bytes:
@@ -63,7 +71,7 @@ def read_prompted(prompt: str) -> bytes:
     line = read_line()
     write_stdout("\n")
     sys.stdout.flush()  # results bypass the text layer
-    return line.removeprefix(BOM_UTF8)  # of a password file that Windows saved
+    return line
 
 
 def read_hidden(prompt: str) -> bytes:

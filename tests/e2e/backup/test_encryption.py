@@ -116,15 +116,22 @@ def decrypted(data: bytes, key: Key) -> bytes:
 # --- keys and streams -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "latin-1"])
 def test_key_files_are_read_as_editors_save_them(key: Key, other: Key, tmp_path: Path, encoding: str) -> None:
-    (tmp_path / "public").write_text(f"# ours\n\n {key.public} \n{other.public}", encoding, newline="\r\n")
+    (tmp_path / "public").write_text(f"# Zürich\n\n {key.public} \n{other.public}", encoding, newline="\r\n")
     key.file.write_text(key.file.read_text(), encoding, newline="\r\n")
     recipients = read_recipients([str(tmp_path / "public"), f"{key.public}\n"])
     assert recipients == tuple(sorted([key.public, other.public]))
     parts: list[bytes] = []
     encrypt([b"a", b"", b"b"], parts.append, recipients)
     assert decrypted(b"".join(parts), key) == decrypted(b"".join(parts), other) == b"ab"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be"])
+def test_a_key_file_in_utf16_is_explained(key: Key, encoding: str) -> None:
+    key.file.write_text(key.file.read_text(), encoding)
+    with pytest.raises(EncryptionError, match=r"as UTF-16 does\. Save it as UTF-8"):
+        Identities([str(key.file)])
 
 
 def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_path: Path) -> None:

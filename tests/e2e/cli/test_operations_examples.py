@@ -124,7 +124,10 @@ def test_a_root_password_rejects_a_put_and_logs_in(tmp_path: Path, saved: str | 
         (tmp_path / "more").write_bytes((tmp_path / file).read_bytes() + b"for the child\n")
         check([Example("raftkv --user root lock name cat <more", "for the child")], tmp_path, server)
         (tmp_path / "values").write_text("first\nsecond\n")
+        (tmp_path / "wide").write_text("secret\n", "utf-16")
         rejected = [
+            Example("raftkv --user root put greeting hello <wide", "...as UTF-16 does. Save it as UTF-8"),
+            Example("raftkv user add --interactive=false alice <wide", "...as UTF-16 does. Save it as UTF-8"),
             Example("raftkv --user root put greeting hello <values", "...authentication failed..."),
             Example("raftkv --user root put greeting <root-password", "...the password is missing..."),
             Example("cat root-password | raftkv --user root put greeting hello", "...the password is missing..."),

@@ -178,6 +178,7 @@ TEXT = (
     "name: n1  # é\ndata-dir: /d\nlisten-client-urls: https://127.0.0.1:1\n"
     "client-transport-security:\n  cert-file: c\n  key-file: k\n"
 )
+UNREAD_ENCODINGS = ("utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be")
 
 
 @pytest.mark.parametrize(
@@ -187,10 +188,6 @@ TEXT = (
         TEXT.encode("utf-8-sig"),
         TEXT.encode("utf-16"),
         codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
-        TEXT.encode("utf-16-le"),
-        TEXT.encode("utf-16-be"),
-        TEXT.encode("utf-32"),
-        TEXT.encode("utf-32-le"),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode(),
         TEXT.replace(": ", ":\t").replace("  #", "\t#").encode(),
@@ -211,6 +208,10 @@ def test_file_encodings_line_endings_and_tabs(raw: bytes, tmp_path: Path) -> Non
     ("raw", "message"),
     [
         (TEXT.encode("latin-1"), "line 1 is not YAML: it is not UTF-8. Save the file as UTF-8."),
+        *((TEXT.encode(each), "UTF-32, and UTF-16 without a byte-order mark") for each in UNREAD_ENCODINGS),
+        *(("name: n1".encode(each), "U+0000. Save the file as UTF-8.") for each in UNREAD_ENCODINGS),
+        ("ETCD_NAME=n1\n".encode("utf-16"), "This is a file of environment variables"),
+        ("name: n1\ndata-dir: \x07\n".encode("utf-16"), "line 2 is not YAML"),
         (b"name: n1\nsocket-options:\n\treuse-port: true\n", "Line 3 starts with a tab: indent with spaces."),
         (b"name: n1\ndata-dir:/d\n", "Line 2 needs a space after the colon: write data-dir: /d"),
         (b"name:n1\n", "is not a map of settings. Line 1 needs a space after the colon: write name: n1"),

@@ -22,8 +22,8 @@ def test_the_first_line_is_the_password(tmp_path: Path, text: str) -> None:
     [
         (b"", "is empty"),
         (b" \r\nsecret", "is empty"),
-        ("secret".encode("utf-16"), "not UTF-8"),
-        ("secret".encode("utf-16-le"), "not UTF-8"),
+        ("secret".encode("utf-16"), "not UTF-8.*UTF-16.*Save it as UTF-8"),
+        ("secret".encode("utf-16-le"), "not UTF-8.*UTF-16"),
         (b"secret\xe4", "not UTF-8"),
         (b"secret" * 12 + b"!", "longer than 72 bytes"),
     ],
