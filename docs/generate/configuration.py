@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.config.kinds import LIST
-from raftkv.config.settings import Group, Setting, Status
+from raftkv.config.settings import Group, Setting
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 
 _INTRODUCTION: Final = """\
@@ -125,7 +125,7 @@ def _description(setting: Setting) -> Iterator[str]:
         yield "A list."
     if setting.deprecated:
         yield f"Deprecated: {setting.deprecated}."
-    if setting.status() is Status.UNSUPPORTED:
+    if setting.unsupported:
         yield "**Not supported**: setting it is an error."
 
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from raftkv.config.bootstrap import Resolver, resolve, same_endpoint, same_endpoints, verify_bootstrap
-    from raftkv.config.capabilities import Capability
     from raftkv.config.compound import parse_initial_cluster
     from raftkv.config.loader import load
     from raftkv.config.model import AuthToken, AutoCompaction, Config, Discovery, LogConfig, LogRotation, TlsFiles
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
 __all__ = [
     "AuthToken",
     "AutoCompaction",
-    "Capability",
     "Config",
     "Discovery",
     "LogConfig",
@@ -36,7 +34,6 @@ __all__ = [
 
 _MODULES = {
     "bootstrap": ("Resolver", "same_endpoint", "resolve", "same_endpoints", "verify_bootstrap"),
-    "capabilities": ("Capability",),
     "compound": ("parse_initial_cluster",),
     "loader": ("load",),
     "model": ("AuthToken", "AutoCompaction", "Config", "Discovery", "LogConfig", "LogRotation", "TlsFiles"),

@@ -13,11 +13,10 @@ from itertools import chain
 from typing import Any, Final
 
 from raftkv.config import protection
-from raftkv.config.capabilities import Unsupported
 from raftkv.config.durations import parse_duration
 from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.kinds import parse_list
-from raftkv.config.settings import MIB, SECOND_NS, Status
+from raftkv.config.settings import MIB, SECOND_NS
 from raftkv.config.tables import SETTINGS
 from raftkv.config.urls import Url, is_wildcard, join_urls, listen_problem
 from raftkv.errors import ConfigError
@@ -44,12 +43,11 @@ ADVERTISE_FLAGS: Final = ("advertise-client-urls", "initial-advertise-peer-urls"
 class CheckContext:
     """The state that the checks work on: the inputs, the effective values, and the problems and notices found."""
 
-    __slots__ = ("_inputs", "given", "unsupported", "values")
+    __slots__ = ("_inputs", "given", "values")
 
-    def __init__(self, values: Mapping[str, Any], inputs: Inputs, unsupported: Unsupported) -> None:
+    def __init__(self, values: Mapping[str, Any], inputs: Inputs) -> None:
         self.values = values
         self.given: Mapping[str, Given] = inputs.values
-        self.unsupported = unsupported
         self._inputs = inputs
 
     def notice(self, text: str, **fields: object) -> None:
@@ -87,15 +85,10 @@ def _statuses(context: CheckContext) -> None:
         setting = SETTINGS[name]
         if given.value == setting.default_value():
             continue
-        status = setting.status(context.unsupported)
-        if status is Status.UNSUPPORTED:
-            assert setting.needs is not None
-            context.reject(
-                f"{given.origin} needs {setting.needs.value}, which this version of raftkv does not support",
-                context.unsupported[setting.needs],
-                name,
-            )
-        if status is Status.NO_EFFECT:
+        if setting.unsupported:
+            text = f"{given.origin} needs {setting.unsupported}, which raftkv does not support"
+            context.reject(text, f"Instead, {setting.deprecated}.", name)
+        if setting.no_effect:
             context.note_no_effect(name, setting.no_effect)
 
 

@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.config.capabilities import UNSUPPORTED, Unsupported
 from raftkv.config.checks import MAX_QUOTA_BYTES, CheckContext, check_all
 from raftkv.config.compound import (
     format_feature_gates,
@@ -64,12 +63,12 @@ _DEFAULT_OUTSIDE: Final = {"bcrypt-cost": (4, 31), "auth-token-ttl": (1, math.in
 """Setting -> its range. As in etcd, any other value means the default."""
 
 
-def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupported = UNSUPPORTED) -> Config:
+def load(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     """argv: the arguments after `raftkv serve`. Raises ConfigError (exit code 1) or UsageError (exit code 2).
 
     Reads no file but --config-file. The caller must log the notices of the result.
     """
-    return build_config(gather_inputs(read_flags(argv), environ), unsupported)
+    return build_config(gather_inputs(read_flags(argv), environ))
 
 
 def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence[str] = ()) -> Inputs:
@@ -87,7 +86,7 @@ def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence
     return inputs
 
 
-def build_config(inputs: Inputs, unsupported: Unsupported = UNSUPPORTED) -> Config:
+def build_config(inputs: Inputs) -> Config:
     """The second half of `load`: adds the built-in defaults, and validates the result."""
     values = _with_defaults(inputs)
     if "auto-compaction-on-quota" in inputs.values:
@@ -95,7 +94,7 @@ def build_config(inputs: Inputs, unsupported: Unsupported = UNSUPPORTED) -> Conf
     unparsed = dict(values)
     _fill_in(values, inputs)
     _warn_about_no_effect_gates(values["feature-gates"], inputs)
-    check_all(CheckContext(values, inputs, unsupported))
+    check_all(CheckContext(values, inputs))
     inputs.problems.raise_any()
     if inputs.no_effect:
         inputs.notices.append(Notice("settings are accepted but have no effect", inputs.no_effect))

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
-from raftkv.config.capabilities import UNSUPPORTED, Capability, Unsupported
 from raftkv.config.kinds import Kind
 
 
@@ -29,12 +28,6 @@ class Group(Enum):
     LOGGING = "Logging"
     MONITORING = "Monitoring"
     UNSAFE = "Unsafe"
-
-
-class Status(Enum):
-    SUPPORTED = "supported"
-    NO_EFFECT = "no effect"
-    UNSUPPORTED = "not supported yet"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +60,8 @@ class Setting:
     """Also accepted as --experimental-NAME, which is deprecated since etcd 3.6."""
     yaml: tuple[str, ...] = ()
     """Additional paths in the YAML file, such as "client-transport-security.cert-file"."""
-    needs: Capability | None = None
-    """As long as this capability is not supported, only the default is accepted."""
+    unsupported: str = ""
+    """The feature of etcd that it needs and raftkv lacks. Only the default is accepted then."""
     no_effect: str = ""
     """Why the setting has no effect, to follow "no effect: "; empty if it has one."""
     deprecated: str = ""
@@ -84,11 +77,6 @@ class Setting:
 
     def default_value(self) -> Any:
         return self.kind.parse(self.default)
-
-    def status(self, unsupported: Unsupported = UNSUPPORTED) -> Status:
-        if self.no_effect:
-            return Status.NO_EFFECT
-        return Status.UNSUPPORTED if self.needs in unsupported else Status.SUPPORTED
 
     def parse(self, text: str) -> Any:
         """Parses and validates a value. Raises ValueError with a description of the bad value."""

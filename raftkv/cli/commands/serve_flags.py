@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.framework.flags import SWITCH, TEXT, Flag
-from raftkv.config.settings import FeatureGate, Group, Setting, Status
+from raftkv.config.settings import FeatureGate, Group, Setting
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 
 _METAVARS: Final = {"urls": "URL,...", "list": "TEXT,...", "string": "TEXT", "int": "N", "duration": "TIME"}
@@ -31,11 +31,10 @@ def _flag(setting: Setting) -> Flag:
     sentences = [setting.help, *(f"Old name: --{alias}." for alias in setting.aliases)]
     if setting.deprecated:
         sentences.append(f"Deprecated: {setting.deprecated}.")
-    status = setting.status()
-    if status is Status.NO_EFFECT:
+    if setting.no_effect:
         sentences.append(f"No effect: {setting.no_effect}.")
-    elif status is Status.UNSUPPORTED and setting.needs is not None:
-        sentences.append(f"Not supported: {setting.needs.value}.")
+    if setting.unsupported:
+        sentences.append(f"Not supported: {setting.unsupported}.")
     if default := setting.default_note or setting.default:
         sentences.append(f"Default: {default}")
     text = " ".join((*sentences, f"[{setting.env}]"))

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from raftkv.config.capabilities import Capability
 from raftkv.config.kinds import BOOL, COMMAS, DURATION, INT, LIST, STRING
 from raftkv.config.settings import Group, Setting
 
@@ -98,6 +97,8 @@ def _discovery_paths(*names: str) -> tuple[str, ...]:
     flat = tuple(f"discovery-config.{name}" for name in names)
     return flat + tuple(f"discovery-config.client.{name}" for name in names)
 
+
+_V2_DISCOVERY: Final = "discovery with etcd's v2 protocol"
 
 DISCOVERY: Final = (
     Setting(
@@ -230,7 +231,7 @@ DISCOVERY: Final = (
         "",
         Group.DISCOVERY,
         "URL of a v2 discovery service.",
-        needs=Capability.DISCOVERY_V2,
+        unsupported=_V2_DISCOVERY,
         deprecated="use --discovery-endpoints and --discovery-token",
     ),
     Setting(
@@ -239,7 +240,7 @@ DISCOVERY: Final = (
         "",
         Group.DISCOVERY,
         "HTTP proxy for a v2 discovery service.",
-        needs=Capability.DISCOVERY_V2,
+        unsupported=_V2_DISCOVERY,
         deprecated="use --discovery-endpoints",
     ),
     Setting(

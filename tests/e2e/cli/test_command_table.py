@@ -8,7 +8,6 @@ import pytest
 from raftkv.cli.commands.tables import RAFTKV
 from raftkv.cli.framework.command import Group, find, flags_of
 from raftkv.cli.main import run
-from raftkv.config.capabilities import UNSUPPORTED
 from raftkv.config.settings import Group as SettingGroup
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.tools.devcluster.directory import DEFAULT_BASE_PORT, DEFAULT_SIZE, SIZES
@@ -87,7 +86,7 @@ def test_serve_help_lists_all_settings(help_of):
     assert all(f" --{each.name} " in text and f"[{each.env}]" in text for each in SETTINGS.values())
     assert all(each.default_note or each.default in text for each in SETTINGS.values())
     assert all(f"--feature-gates={gate}=true" in text for gate in FEATURE_GATES)
-    assert any(capability.value in text for capability in UNSUPPORTED)
+    assert "Not supported: discovery with etcd's v2 protocol." in text
 
 
 def test_cluster_help_states_the_real_defaults():

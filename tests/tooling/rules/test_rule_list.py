@@ -1,12 +1,10 @@
 """The rule list is consistent, ids are parsed correctly, and nothing in the repository names an unknown rule."""
 
-import tomllib
 from pathlib import Path
 
 import pytest
 
-from raftkv.config.capabilities import UNSUPPORTED
-from tests.tooling.rules.rule_list import RULES_FILE, load
+from tests.tooling.rules.rule_list import load
 
 RULES = load()
 ROOT = Path(__file__).parents[3]
@@ -21,14 +19,6 @@ SOURCES = [
 def test_every_exception_has_a_reason() -> None:
     for rule in RULES.rules.values():
         assert bool(rule.status) == bool(rule.reason), rule
-
-
-def test_no_exception_waits_for_an_implemented_feature() -> None:
-    exceptions = tomllib.loads(RULES_FILE.read_text())["exception"]
-    waits = {exception["until"] for exception in exceptions if "until" in exception}
-    assert waits <= {capability.name for capability in UNSUPPORTED}, (
-        "raftkv implements this now: remove these exceptions from tests/tooling/rules/rules.toml"
-    )
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ def resolver(host: str) -> frozenset[str]:
 
 def config(members: str, advertised: str) -> Config:
     argv = ["--name=a", f"--initial-cluster={members}", f"--initial-advertise-peer-urls={advertised}"]
-    return load(argv, {}, unsupported={})
+    return load(argv, {})
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_initial_cluster_without_this_member_is_rejected() -> None:
 
 
 def test_members_from_discovery_are_not_checked() -> None:
-    verify_bootstrap(load(["--discovery-srv=example.org"], {}, unsupported={}), resolver)
+    verify_bootstrap(load(["--discovery-srv=example.org"], {}), resolver)
 
 
 def test_resolve_returns_no_addresses_for_invalid_names() -> None:

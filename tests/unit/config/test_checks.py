@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import AutoCompaction, Capability, Config, load
+from raftkv.config import AutoCompaction, Config, load
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.errors import ConfigError, StartError, UsageError
 
@@ -19,14 +19,13 @@ PEERS = [
 ]
 
 
-def load_all(*argv: str) -> Config:
-    """Loads as if everything were supported, to reach the other checks."""
-    return load(argv, {}, unsupported={})
+def load_flags(*argv: str) -> Config:
+    return load(argv, {})
 
 
 def problem(*argv: str) -> str:
     with pytest.raises(ConfigError) as caught:
-        load_all(*argv)
+        load_flags(*argv)
     assert not isinstance(caught.value, UsageError)
     assert caught.value.exit_code == 1
     assert caught.value.hint, "an error says what to do"
@@ -104,8 +103,8 @@ def test_scrub_settings_have_minimums(flag: str) -> None:
 
 
 def test_peer_timeouts_are_at_least_5s() -> None:
-    assert load_all("--raft-read-timeout=1s").raft_read_timeout_s == 5.0
-    assert load_all("--raft-write-timeout=6s").raft_write_timeout_s == 6.0
+    assert load_flags("--raft-read-timeout=1s").raft_read_timeout_s == 5.0
+    assert load_flags("--raft-write-timeout=6s").raft_write_timeout_s == 6.0
 
 
 @pytest.mark.parametrize(
@@ -125,7 +124,7 @@ def test_heartbeat_and_election_timeout_limits(heartbeat: int, election: int, ok
     """F-60."""
     argv = (f"--heartbeat-interval={heartbeat}", f"--election-timeout={election}")
     if ok:
-        assert load_all(*argv).election_timeout_ms == election
+        assert load_flags(*argv).election_timeout_ms == election
     else:
         assert problem(*argv).startswith(("--heartbeat-interval", "--election-timeout"))
 
@@ -137,7 +136,7 @@ def test_listen_urls_need_an_ip_address_or_localhost(flag: str) -> None:
     """F-61."""
     advertise = "--advertise-client-urls=http://10.0.0.1:1"
     for url in ("http://127.0.0.1:1", "http://localhost:1", "http://[::]:1", "unix:///run/x"):
-        load_all(f"--{flag}={url}", advertise)
+        load_flags(f"--{flag}={url}", advertise)
     for url in ("http://example.org:1", "http://:1"):
         assert problem(f"--{flag}={url}", advertise).startswith(f"--{flag}: URL '{url}' has host")
 
@@ -152,14 +151,14 @@ def test_advertised_hosts(flag: str) -> None:
     assert problem(f"--{flag}=http://:1") == f"--{flag}: URL 'http://:1' has no host"
     assert problem(f"--{flag}=") == f"--{flag} is empty"
     for url in ("http://0.0.0.0:1", "http://[::]:1"):
-        config = load_all("--name=a", f"--{flag}={url}")
+        config = load_flags("--name=a", f"--{flag}={url}")
         assert notices(config) == ["advertised URL has a wildcard address, which other hosts cannot reach"]
 
 
 def test_listen_client_urls_require_advertise_client_urls() -> None:
     """F-63."""
     assert "without --advertise-client-urls" in problem("--listen-client-urls=http://127.0.0.1:1")
-    load_all("--advertise-client-urls=http://127.0.0.1:1")
+    load_flags("--advertise-client-urls=http://127.0.0.1:1")
 
 
 @pytest.mark.parametrize(
@@ -210,7 +209,7 @@ def test_incomplete_discovery_settings_are_rejected(argv: tuple[str, ...], text:
 
 
 def test_initial_cluster() -> None:
-    config = load_all("--initial-cluster=a=http://h1:1,b=http://h2:1,a=http://h0:1")
+    config = load_flags("--initial-cluster=a=http://h1:1,b=http://h2:1,a=http://h0:1")
     assert {name: [str(url) for url in urls] for name, urls in config.initial_cluster.items()} == {
         "a": ["http://h0:1", "http://h1:1"],
         "b": ["http://h2:1"],
@@ -218,7 +217,7 @@ def test_initial_cluster() -> None:
     for text in ("a", "=http://h:1", "a="):
         assert "is not of the form name=url" in problem(f"--initial-cluster={text}")
     with pytest.raises(ConfigError, match="member 'a': URL 'h:1' must start with"):
-        load_all("--initial-cluster=a=h:1")
+        load_flags("--initial-cluster=a=h:1")
 
 
 def test_duplicate_peer_url_is_rejected() -> None:
@@ -245,14 +244,14 @@ def test_option_of_a_disabled_feature_logs_a_warning(name: str, value: str, why:
     """No setting is ignored silently."""
     flags = ["--name=a", "--log-outputs=log", f"--{name}={value}"]
     jwt = [] if other else ["--auth-token=jwt,sign-method=HS256,priv-key=k"]
-    (notice,) = load_all(*flags, *jwt).notices
+    (notice,) = load_flags(*flags, *jwt).notices
     assert notice.fields == {name: why}
-    assert notices(load_all(*flags, *filter(None, [other]))) == []
+    assert notices(load_flags(*flags, *filter(None, [other]))) == []
 
 
 def test_trusted_ca_alone_requires_client_certificates() -> None:
     """TLS-03."""
-    assert load_all(*HTTPS, *TLS, "--trusted-ca-file=ca").client_tls.wants_client_cert
+    assert load_flags(*HTTPS, *TLS, "--trusted-ca-file=ca").client_tls.wants_client_cert
 
 
 @pytest.mark.parametrize(
@@ -261,20 +260,20 @@ def test_trusted_ca_alone_requires_client_certificates() -> None:
 def test_names_must_be_valid_utf8(flag: str) -> None:
     """An environment file that was saved as Windows-1252 has this byte for ü."""
     assert problem(flag.format("\udcfc")) == f"{flag.partition('=')[0]} is not valid UTF-8"
-    load_all(flag.format("ü"))
-    load_all("--data-dir=m\udcfcnchen")  # file names may contain any bytes
+    load_flags(flag.format("ü"))
+    load_flags("--data-dir=m\udcfcnchen")  # file names may contain any bytes
 
 
 def test_https_for_metrics_needs_the_client_certificate() -> None:
     with pytest.raises(ConfigError) as caught:
-        load_all("--listen-metrics-urls=https://127.0.0.1:1")
+        load_flags("--listen-metrics-urls=https://127.0.0.1:1")
     assert "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url" in caught.value.hint
 
 
 def test_https_needs_a_certificate() -> None:
     """TLS-01."""
     assert problem(*HTTPS).endswith("but no certificate is configured")
-    load_all(*HTTPS, "--auto-tls")
+    load_flags(*HTTPS, "--auto-tls")
 
 
 def test_certificate_and_key_must_be_set_together() -> None:
@@ -293,13 +292,13 @@ def test_tls_versions() -> None:
     assert "is newer than" in problem("--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2")
     suite = "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     assert "cannot be used with" in problem("--tls-min-version=TLS1.3", suite)
-    load_all("--tls-min-version=TLS1.3", "--tls-max-version=TLS1.3")
+    load_flags("--tls-min-version=TLS1.3", "--tls-max-version=TLS1.3")
 
 
 def test_cipher_suites() -> None:
     """TLS-07: Go's names. An unknown one must not be replaced by another."""
     suites = ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_AES_128_GCM_SHA256")
-    assert load_all(f"--cipher-suites={','.join(suites)}").cipher_suites == suites
+    assert load_flags(f"--cipher-suites={','.join(suites)}").cipher_suites == suites
     for suite in ("ECDHE-RSA-AES128-GCM-SHA256", "x"):
         assert problem(f"--cipher-suites={suites[0]},{suite}").startswith(
             f"--cipher-suites: {suite!r} is not available"
@@ -318,17 +317,17 @@ def test_cipher_suites() -> None:
 )
 def test_tls_settings_that_grpcio_does_not_support(flags: tuple[str, ...], what: str) -> None:
     assert problem("--rpc-server=grpcio", *HTTPS, *TLS, *flags) == f"--rpc-server=grpcio does not support {what}"
-    load_all("--rpc-server=native", *HTTPS, *TLS, *flags)
+    load_flags("--rpc-server=native", *HTTPS, *TLS, *flags)
     if "http:" not in flags[0]:
-        load_all("--rpc-server=grpcio", *flags)
+        load_flags("--rpc-server=grpcio", *flags)
 
 
 def test_plaintext_url_alongside_client_certificate_auth_logs_a_warning() -> None:
     """Metrics URLs are exempt, because they serve health probes."""
     listen, advertise = HTTPS
     flags = ("--name=a", advertise, *TLS, "--trusted-ca-file=ca")
-    assert notices(load_all(*flags, listen, "--listen-metrics-urls=http://127.0.0.1:1")) == []
-    (notice,) = load_all(*flags, "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:1").notices
+    assert notices(load_flags(*flags, listen, "--listen-metrics-urls=http://127.0.0.1:1")) == []
+    (notice,) = load_flags(*flags, "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:1").notices
     assert notice.text.startswith("clients can connect without a certificate through an http URL")
     assert notice.fields == {"url": "http://127.0.0.1:1"}
 
@@ -353,18 +352,13 @@ def test_unsafe_no_fsync_logs_a_warning() -> None:
     assert "will lose acknowledged writes" in notices(load(["--name=a", "--unsafe-no-fsync"], {}))[0]
 
 
-NEEDS_MORE = {
-    "--discovery=http://example.org": Capability.DISCOVERY_V2,
-    "--discovery-proxy=http://example.org": Capability.DISCOVERY_V2,
-}
-
-
-@pytest.mark.parametrize(("flag", "capability"), NEEDS_MORE.items())
-def test_unsupported_is_rejected_not_ignored(flag: str, capability: Capability) -> None:
+@pytest.mark.parametrize("flag", ["--discovery", "--discovery-proxy"])
+def test_unsupported_is_rejected_not_ignored(flag: str) -> None:
     with pytest.raises(StartError) as caught:
-        load([flag], {}, unsupported={capability: "Do this."})
-    assert caught.value.text.endswith(f"needs {capability.value}, which this version of raftkv does not support")
-    assert (caught.value.hint, caught.value.exit_code) == ("Do this.", 1)
+        load([f"{flag}=http://example.org"], {})
+    assert caught.value.text == f"flag {flag} needs discovery with etcd's v2 protocol, which raftkv does not support"
+    assert caught.value.hint.startswith("Instead, use --discovery-endpoints")
+    assert caught.value.exit_code == 1
 
 
 @pytest.mark.parametrize("state", ["new", "existing"])
@@ -378,12 +372,7 @@ def test_cluster_settings_load_without_warnings(state: str) -> None:
 
 
 def test_default_values_of_unsupported_settings_are_accepted() -> None:
-    everything = dict.fromkeys(Capability, "Wait.")
-    load(
-        ["--cert-file=", "--client-cert-auth=false", "--discovery="],
-        {},
-        unsupported=everything,
-    )
+    assert load(["--cert-file=", "--client-cert-auth=false", "--discovery="], {}).notices == ()
 
 
 def test_workers_are_accepted_without_effect() -> None:
@@ -405,7 +394,7 @@ def test_every_default_is_valid_and_every_help_text_is_a_sentence() -> None:
     for setting in SETTINGS.values():
         assert setting.check(setting.default_value()) == setting.default_value()
         assert setting.help.endswith(".")
-        assert not (setting.needs and setting.no_effect)
+        assert not (setting.unsupported and setting.no_effect)
     for gate in FEATURE_GATES.values():
         assert gate.stage in ("alpha", "beta")
 
@@ -427,7 +416,7 @@ def test_kubeadm_static_pod_flags_load() -> None:
     config = load(KUBEADM.split(), {})
     assert config.watch_progress_notify_interval_s == 5.0
     assert config.feature_gates["InitialCorruptCheck"]
-    secure = load_all(
+    secure = load_flags(
         *(KUBEADM.replace("http:", "https:") + KUBEADM_TLS).split(),
         "--listen-metrics-urls=http://127.0.0.1:2381",
     )
@@ -446,5 +435,5 @@ def test_settings_in_the_kubernetes_guide_load() -> None:
 
 def test_default_name_in_a_multi_member_cluster_logs_a_warning() -> None:
     cluster = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2382"
-    (notice,) = notices(load([cluster], {}, unsupported={}))
+    (notice,) = notices(load([cluster], {}))
     assert "default name" in notice

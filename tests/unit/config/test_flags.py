@@ -182,4 +182,4 @@ _TEXTS = st.sampled_from(["", "0", "-1", "1s", "a=b", "http://h:1", "jwt", "[]",
 @given(st.lists(st.builds(lambda flag, text: f"{flag}={text}", _FLAGS, _TEXTS) | _FLAGS | _TEXTS, max_size=4))
 def test_arbitrary_command_lines_raise_only_config_errors(argv: list[str]) -> None:
     with contextlib.suppress(ConfigError):
-        load(argv, {}, unsupported={})
+        load(argv, {})

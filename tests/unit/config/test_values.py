@@ -271,7 +271,7 @@ def test_invalid_feature_gates(text: str, why: str) -> None:
 
 def test_auth_tokens() -> None:
     assert load([], {}).auth_token == AuthToken("simple", {})
-    config = load(["--auth-token=jwt,sign-method=RS256,pub-key=p,priv-key=q,ttl=10m"], {}, unsupported={})
+    config = load(["--auth-token=jwt,sign-method=RS256,pub-key=p,priv-key=q,ttl=10m"], {})
     assert config.auth_token == AuthToken(
         "jwt", {"sign-method": "RS256", "pub-key": "p", "priv-key": "q", "ttl": "10m"}
     )
@@ -308,7 +308,7 @@ def test_hmac_takes_only_a_private_key() -> None:
 )
 def test_invalid_auth_tokens(text: str) -> None:
     with pytest.raises(ConfigError, match="--auth-token"):
-        load([f"--auth-token={text}"], {}, unsupported={})
+        load([f"--auth-token={text}"], {})
 
 
 def test_log_rotation() -> None:

@@ -220,4 +220,4 @@ _VALUES = st.recursive(
 def test_arbitrary_files_raise_only_config_errors(file: Path, text: bytes) -> None:
     file.write_bytes(text)
     with contextlib.suppress(ConfigError):
-        load([f"--config-file={file}"], {}, unsupported={})
+        load([f"--config-file={file}"], {})
