@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from raftkv.client import KeyValue
 
 NOT_ALL: Final = "Only current values are counted: {why}."
-ETCD: Final = "etcd and older raftkv do not report the size of old revisions"
+ETCD: Final = "etcd does not report the size of old revisions"
 NOT_ROOT: Final = "only the root user can see the size of old revisions"
 ROLLED_UP: Final = (
     "{count:,} smaller prefixes are counted in their parents. To see more, name a prefix or raise --limit."
@@ -91,7 +91,7 @@ def du(session: Session) -> None:
     def row_of(name: bytes, counts: list[int]) -> Row:
         return Row(name, counts[1], None if limitation else counts[2], counts[0])
 
-    # Again, because etcd and older members return every prefix.
+    # Again, because counting all keys, as for etcd, yields every prefix.
     tree = PrefixTree(prefix, 3, limit, itemgetter(0 if limitation and order == "revisions" else measure))
     run_to_end(tree.add((row.prefix, [row.size_bytes, row.keys, row.revisions or 0]) for row in rows))
     totals = tree.totals()

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
     from raftkv.client import Event, KeyValue
 
-NO_TIMES: Final = "Times are unavailable: this server is etcd or an older raftkv, which does not record them."
+NO_TIMES: Final = "Times are unavailable: this server is etcd, which does not record them."
 _SPAN: Final = re.compile(r"(\d{1,19})\.\.(\d{0,19})")
 
 

@@ -84,6 +84,4 @@ def _call(session: Session, method: Method[R], request: Message) -> R:
     except EtcdError as failure:
         if failure.code is not Code.UNIMPLEMENTED:
             raise
-        raise CommandError(
-            "this server has no quotas: it is etcd, or an older release of raftkv", "Upgrade all members"
-        ) from failure
+        raise CommandError("this server is etcd, which has no quotas for prefixes", "Check --endpoints") from failure

@@ -16,7 +16,7 @@ from raftkv.pb import history_pb2
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
-NOT_ETCD: Final = "this server is etcd or an older raftkv, which does not record when revisions were written"
+NOT_ETCD: Final = "this server is etcd, which does not record when revisions were written"
 
 
 def revision_at(session: Session, text: str) -> int:

@@ -29,7 +29,7 @@ from raftkv.tools.remedies import described
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
-ETCD: Final = "Only changes are shown: etcd and older raftkv do not report requests."
+ETCD: Final = "Only changes are shown: etcd does not report requests."
 MAX_INTERVAL_S: Final = 60.0
 MIN_INTERVAL_S: Final = 0.1
 MAX_DEPTH: Final = 1000

@@ -21,7 +21,7 @@ from raftkv.tools.remedies import described, remedy
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
-NOT_ETCD: Final = "this server is etcd or an older raftkv, which cannot list its watchers"
+NOT_ETCD: Final = "this server is etcd, which cannot list its watchers"
 MAX_LIMIT: Final = 2**31 - 1
 """The maximum of the request field. No member has that many watchers."""
 HINT: Final = "Its /metrics page has the number of watchers: etcd_debugging_mvcc_watcher_total"

@@ -80,8 +80,6 @@ class Flag(NamedTuple):
     """Left out of help and completion."""
     is_ignored: bool = False
     """Accepted for compatibility, but without effect on this command."""
-    negates: str = ""
-    """The boolean flag that this one turns off."""
 
     @property
     def unset(self) -> Any:
@@ -168,6 +166,7 @@ def read(argv: Sequence[str], table: Mapping[str, Flag], command: str, *, is_str
             dashes_at = len(positional)
         elif token.kind == "unknown":
             match = nearest(token.name, [each.name for each in table.values() if not each.is_hidden])
+            match += "=false" if match and token.name == f"no-{match}" and not table[match].kind.metavar else ""
             shown = token.word.partition("=")[0]  # the value may be a secret
             hint = f"Did you mean --{match}?" if match else see_help(command)
             raise ArgumentError(f"unknown flag {shown} for `{program_name()} {command}`", hint)
@@ -185,10 +184,7 @@ def store(values: dict[str, Any], flag: Flag, text: str, origin: str) -> None:
         value = flag.kind.parse(text)
     except ValueError as error:
         raise ArgumentError(f"{origin}: {error}") from None
-    if flag.negates:
-        values[flag.negates] = not value
-    else:
-        values[flag.name] = (*values.get(flag.name, ()), *value) if isinstance(value, tuple) else value
+    values[flag.name] = (*values.get(flag.name, ()), *value) if isinstance(value, tuple) else value
 
 
 def first_positional(argv: Sequence[str], table: Mapping[str, Flag]) -> int | None:

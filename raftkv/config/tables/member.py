@@ -199,16 +199,6 @@ MEMBER: Final = (
         "`pip install grpcio`. raftkv only.",
         choices=("native", "grpcio"),
     ),
-    Setting(
-        "workers",
-        INT,
-        "0",
-        Group.MEMBER,
-        "Number of additional processes that serve client connections. raftkv only.",
-        minimum=0,
-        maximum=64,
-        no_effect="the member serves all connections itself",
-    ),
 )
 
 ADDRESSES: Final = (

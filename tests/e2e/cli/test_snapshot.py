@@ -60,6 +60,8 @@ def snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
         (["save", "f", "--data-dir=d", "--user=root:x"], "--data-dir is for a stopped member, --user for"),
         (["save", "f", "--data-dir=d", "--endpoints=h:1"], "--data-dir is for a stopped member, --endpoints"),
         (["save", "f", "--password=x"], "--password needs --user"),
+        (["save", "f", "--no-allow-stale"], "Did you mean --allow-stale=false?"),
+        (["save", "f", "--command-timeout=30"], "the unit is missing; write 30s"),
         (["save", "f", "--user=\udcff:x"], "--user: the name or the password is not UTF-8"),
         (["save", "f", "--command-timeout=5x"], "--command-timeout: '5x' is not a duration"),
         (["save", "f", "--identity=AGE-SECRET-KEY-1"], "unknown flag --identity for"),
@@ -132,7 +134,6 @@ def test_tls_from_the_environment_as_for_other_commands(
         ("--insecure-skip-tls-verify=true", "https://m:1", True),
         ("--insecure-skip-tls-verify=false", "http://m:1", False),
         ("--insecure-transport=false --hex", "https://m:1", False),
-        ("--no-insecure-transport", "https://m:1", False),
         ("--insecure-transport=F", "https://m:1", False),
         ("--insecure-transport --insecure-discovery=false", "http://m:1", False),
         ("--user= --password= --debug=true --max-recv-bytes=9 --max-request-bytes 9", "http://m:1", False),
@@ -168,13 +169,6 @@ def test_a_certificate_that_cannot_be_verified_has_its_own_advice(tmp_path: Path
     with Cluster(1, tls=True) as cluster:
         assert run(["snapshot", "save", str(tmp_path / "f"), f"--endpoints=https://{cluster.endpoints[0]}"]) == 1
     assert "Pass the CA that signed the server's certificate: --cacert FILE" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize(("timeout", "warns"), [("", False), ("30", True)])
-def test_timeouts_that_earlier_releases_accepted_still_save(member, tmp_path, capsys, timeout, warns) -> None:
-    flags = (f"--endpoints={member.endpoint}", f"--command-timeout={timeout}")
-    assert run(["snapshot", "save", str(tmp_path / "f"), *flags]) == 0
-    assert ("has no unit and is ignored" in capsys.readouterr().err) is warns
 
 
 def test_flags_without_effect_cause_a_warning(member: Server, tmp_path: Path, capsys: Capture) -> None:

@@ -248,7 +248,7 @@ def test_fallbacks_on_etcd(etcd_server: Server) -> None:
             client.txn().then(*(Op.put(f"many/{start + number}", "x") for number in range(100))).commit()
     done = run_cli(("du", f"--endpoints={etcd_server.endpoint}"))
     assert lines(done) == [["1200", "-", "many/"], ["1200", "-", ""]]
-    assert b"etcd and older raftkv do not report" in done.stderr
+    assert b"etcd does not report" in done.stderr
     done = run_cli(("watchers", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 1
     assert b"cannot list its watchers" in done.stderr

@@ -375,12 +375,6 @@ def test_default_values_of_unsupported_settings_are_accepted() -> None:
     assert load(["--cert-file=", "--client-cert-auth=false", "--discovery="], {}).notices == ()
 
 
-def test_workers_are_accepted_without_effect() -> None:
-    (notice,) = load(["--name=a", "--workers=2"], {}).notices
-    assert notice.text == "settings are accepted but have no effect"
-    assert notice.fields == {"workers": "the member serves all connections itself"}
-
-
 def test_settings_and_gates_without_effect_log_a_warning() -> None:
     config = load(["--name=a", "--max-wals=3", "--feature-gates=StopGRPCServiceOnDefrag=true"], {})
     gate, settings = config.notices

@@ -206,7 +206,6 @@ OWN = {
     "learner-auto-promote",
     "replace-lost-member",
     "rpc-server",
-    "workers",
 }
 """Not in the table above: the file itself (F-03) and raftkv's own flags."""
 

@@ -6,8 +6,7 @@ from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
 from raftkv.cli.framework.connection import CONNECTION_FLAGS, GLOBAL, GLOBAL_FLAGS, PASSWORD_FILE, TLS_FLAGS
-from raftkv.cli.framework.flags import DIRECTORY, REPEATED, TEXT, Flag, Kind, choice_flag, ignored
-from raftkv.cli.output.stdio import write_stderr
+from raftkv.cli.framework.flags import DIRECTORY, DURATION, REPEATED, TEXT, Flag, Kind, choice_flag, ignored
 from raftkv.config.durations import parse_seconds
 
 
@@ -15,14 +14,6 @@ def _revisions(text: str) -> int:
     if not (text.isascii() and text.isdigit()):
         raise ValueError(f"{text!r} is not a number of revisions")
     return int(text)
-
-
-def _lenient_timeout(text: str) -> float:
-    """Releases before 0.2.0 ignored the timeouts of `snapshot save`, so old scripts may omit the unit or the value."""
-    if text.isdecimal() and int(text):
-        write_stderr(f"raftkv: the timeout {text} has no unit and is ignored; write {text}s\n")
-        return 0.0
-    return parse_seconds(text) if text else 0.0
 
 
 def _positive_duration(text: str) -> float:
@@ -33,7 +24,6 @@ def _positive_duration(text: str) -> float:
 
 
 _REVISIONS: Final = Kind("N", _revisions, 0)
-_LENIENT_TIMEOUT: Final = Kind("TIME", _lenient_timeout, 0.0)
 _INTERVAL: Final = Kind("TIME", _positive_duration, None)
 
 
@@ -110,12 +100,9 @@ With --data-dir it saves the store of a stopped member, with every entry of its 
 a second copy beside FILE, or in TMPDIR if the output is encrypted or -. If the cluster has a quorum, save from a
 running member instead: it has the newer data.""",
     *ignored(GLOBAL_FLAGS),
-    *(flag for flag in CONNECTION_FLAGS if not flag.name.endswith("-timeout")),
-    Flag("command-timeout", "time limit, including the download (none while the member responds)", _LENIENT_TIMEOUT),
-    GLOBAL["dial-timeout"]._replace(kind=_LENIENT_TIMEOUT),
-    Flag("no-insecure-transport", "", is_hidden=True, negates="insecure-transport"),
+    *CONNECTION_FLAGS,
+    Flag("command-timeout", "time limit, including the download (none while the member responds)", DURATION),
     Flag("allow-stale", "save even if no member can confirm that it is up to date"),
-    Flag("no-allow-stale", "", is_hidden=True, negates="allow-stale"),
     Flag("data-dir", "save the stopped member with this data directory", DIRECTORY),
     _WAL_DIR,
     choice_flag(
