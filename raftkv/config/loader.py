@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -277,38 +278,35 @@ def _read(values: dict[str, Any], problems: Problems, parse: Callable[..., Any],
     except ConfigError as why:
         problems.add_parse_error(why, *names)
         return parse(*(SETTINGS[name].default_value() for name in names))
-    finally:
-        for name in names:
-            del values[name]
 
 
 def _discovery(values: dict[str, Any], read: Callable[..., Any]) -> Discovery | None:
     """None without a token and endpoints. `checks` rejects one without the other."""
     has_tls_settings = any(values[f"discovery-{name}"] for name in ("cacert", "cert", "insecure-skip-tls-verify"))
-    scheme = "http" if values.pop("discovery-insecure-transport") and not has_tls_settings else "https"
+    scheme = "http" if values["discovery-insecure-transport"] and not has_tls_settings else "https"
     endpoints = read(partial(parse_endpoints, "--discovery-endpoints", scheme=scheme), "discovery-endpoints")
-    user, _, password = values.pop("discovery-user").partition(":")
+    user, _, password = values["discovery-user"].partition(":")
     found = Discovery(
-        token=values.pop("discovery-token"),
+        token=values["discovery-token"],
         endpoints=endpoints,
-        dial_timeout_s=values.pop("discovery-dial-timeout") / SECOND_NS,
-        request_timeout_s=values.pop("discovery-request-timeout") / SECOND_NS,
-        keepalive_time_s=values.pop("discovery-keepalive-time") / SECOND_NS,
-        keepalive_timeout_s=values.pop("discovery-keepalive-timeout") / SECOND_NS,
-        insecure_skip_tls_verify=values.pop("discovery-insecure-skip-tls-verify"),
-        cert_file=values.pop("discovery-cert"),
-        key_file=values.pop("discovery-key"),
-        cacert_file=values.pop("discovery-cacert"),
+        dial_timeout_s=values["discovery-dial-timeout"] / SECOND_NS,
+        request_timeout_s=values["discovery-request-timeout"] / SECOND_NS,
+        keepalive_time_s=values["discovery-keepalive-time"] / SECOND_NS,
+        keepalive_timeout_s=values["discovery-keepalive-timeout"] / SECOND_NS,
+        insecure_skip_tls_verify=values["discovery-insecure-skip-tls-verify"],
+        cert_file=values["discovery-cert"],
+        key_file=values["discovery-key"],
+        cacert_file=values["discovery-cacert"],
         user=user,
-        password=values.pop("discovery-password") or password,
+        password=values["discovery-password"] or password,
     )
     return found if found.token or found.endpoints else None
 
 
 def _tracing(values: dict[str, Any]) -> TracingConfig | None:
     names = "address", "service-name", "instance-id", "sampling-rate"
-    address, service_name, instance_id, rate = (values.pop(f"distributed-tracing-{name}") for name in names)
-    if not values.pop("enable-distributed-tracing"):
+    address, service_name, instance_id, rate = (values[f"distributed-tracing-{name}"] for name in names)
+    if not values["enable-distributed-tracing"]:
         return None
     url = values["advertise-client-urls"][0]
     host, port = (url.path, 0) if url.is_unix else (url.host, url.port)
@@ -318,9 +316,9 @@ def _tracing(values: dict[str, Any]) -> TracingConfig | None:
 def _client_tls(values: dict[str, Any]) -> TlsFiles:
     return TlsFiles(
         **_common_tls(values, ""),
-        crl_file=values.pop("client-crl-file"),
+        crl_file=values["client-crl-file"],
         allowed_cns=(),
-        allowed_hostnames=values.pop("client-cert-allowed-hostname"),
+        allowed_hostnames=values["client-cert-allowed-hostname"],
         skip_client_san_verification=False,
     )
 
@@ -328,22 +326,22 @@ def _client_tls(values: dict[str, Any]) -> TlsFiles:
 def _peer_tls(values: dict[str, Any]) -> TlsFiles:
     return TlsFiles(
         **_common_tls(values, "peer-"),
-        crl_file=values.pop("peer-crl-file"),
-        allowed_cns=values.pop("peer-cert-allowed-cn"),
-        allowed_hostnames=values.pop("peer-cert-allowed-hostname"),
-        skip_client_san_verification=values.pop("peer-skip-client-san-verification"),
+        crl_file=values["peer-crl-file"],
+        allowed_cns=values["peer-cert-allowed-cn"],
+        allowed_hostnames=values["peer-cert-allowed-hostname"],
+        skip_client_san_verification=values["peer-skip-client-san-verification"],
     )
 
 
 def _common_tls(values: dict[str, Any], side: str) -> dict[str, Any]:
     return {
-        "cert_file": values.pop(f"{side}cert-file"),
-        "key_file": values.pop(f"{side}key-file"),
-        "trusted_ca_file": values.pop(f"{side}trusted-ca-file"),
-        "client_cert_auth": values.pop(f"{side}client-cert-auth"),
-        "client_cert_file": values.pop(f"{side}client-cert-file"),
-        "client_key_file": values.pop(f"{side}client-key-file"),
-        "auto_tls": values.pop(f"{side}auto-tls"),
+        "cert_file": values[f"{side}cert-file"],
+        "key_file": values[f"{side}key-file"],
+        "trusted_ca_file": values[f"{side}trusted-ca-file"],
+        "client_cert_auth": values[f"{side}client-cert-auth"],
+        "client_cert_file": values[f"{side}client-cert-file"],
+        "client_key_file": values[f"{side}client-key-file"],
+        "auto_tls": values[f"{side}auto-tls"],
     }
 
 
@@ -363,116 +361,49 @@ def _quota(given_bytes: int) -> int | None:
 
 
 def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) -> Config:
-    """Moves every value to its field. The rest goes to `other`."""
-    rest = dict(values)
-    take = rest.pop
+    """A field gets the value of the same name, unless it is computed here."""
 
     def seconds(name: str) -> float:
-        return float(take(name) / SECOND_NS)
+        return float(values[name] / SECOND_NS)
 
-    name = take("name")
-    take(FILE_SETTING)
-    data_dir = Path(take("data-dir") or f"{name}.etcd")
-    wal_dir = take("wal-dir")
-    rotation = take("log-rotation")
-    audit_log, audit_rotation = take("audit-log"), take("audit-log-rotation")
-    tracing = _tracing(rest)
-    return Config(
-        name=name,
-        data_dir=data_dir,
-        wal_dir=Path(wal_dir) if wal_dir else MemberPaths(data_dir).default_wal,
-        snapshot_count=take("snapshot-count"),
-        snapshot_catchup_entries=take("snapshot-catchup-entries"),
-        heartbeat_interval_ms=take("heartbeat-interval"),
-        election_timeout_ms=take("election-timeout"),
-        initial_election_tick_advance=take("initial-election-tick-advance"),
-        quota_backend_bytes=_quota(take("quota-backend-bytes")),
-        auto_disarm=take("auto-disarm"),
-        auto_repair=take("auto-repair"),
-        auto_repair_timeout_s=seconds("auto-repair-timeout"),
-        value_compression=take("value-compression"),
-        feature_gates=take("feature-gates"),
-        verifies_at_start=take("verifies-at-start"),
-        rpc_server=take("rpc-server"),
-        listen_client_urls=take("listen-client-urls"),
-        advertise_client_urls=take("advertise-client-urls"),
-        listen_client_http_urls=take("listen-client-http-urls"),
-        listen_metrics_urls=take("listen-metrics-urls"),
-        listen_peer_urls=take("listen-peer-urls"),
-        initial_advertise_peer_urls=take("initial-advertise-peer-urls"),
-        socket_reuse_port=take("socket-reuse-port"),
-        socket_reuse_address=take("socket-reuse-address"),
-        max_txn_ops=take("max-txn-ops"),
-        max_request_bytes=take("max-request-bytes"),
-        max_watchers_per_connection=take("max-watchers-per-connection"),
-        max_list_bytes_in_flight=take("max-list-bytes-in-flight"),
-        list_cache_bytes=take("list-cache-bytes"),
-        max_client_connections=take("max-client-connections"),
-        max_waiting_requests=take("max-waiting-requests"),
-        max_waiting_bytes=take("max-waiting-bytes"),
-        rate_limit=take("rate-limit"),
-        rate_limit_overrides=take("rate-limit-overrides"),
-        max_concurrent_streams=take("max-concurrent-streams"),
-        grpc_keepalive_min_time_s=seconds("grpc-keepalive-min-time"),
-        grpc_keepalive_interval_s=seconds("grpc-keepalive-interval"),
-        grpc_keepalive_timeout_s=seconds("grpc-keepalive-timeout"),
-        enable_grpc_gateway=take("enable-grpc-gateway"),
-        enable_grpc_reflection=take("enable-grpc-reflection"),
-        cors=take("cors"),
-        host_whitelist=take("host-whitelist"),
-        initial_cluster=take("initial-cluster"),
-        discovery=take("discovery-config"),
-        discovery_srv=take("discovery-srv"),
-        discovery_srv_name=take("discovery-srv-name"),
-        initial_cluster_state=take("initial-cluster-state"),
-        initial_cluster_token=take("initial-cluster-token"),
-        strict_reconfig_check=take("strict-reconfig-check"),
-        pre_vote=take("pre-vote"),
-        leader_priority=take("leader-priority"),
-        max_learners=take("max-learners"),
-        learner_auto_promote=take("learner-auto-promote"),
-        replace_lost_member=take("replace-lost-member"),
-        raft_read_timeout_s=seconds("raft-read-timeout"),
-        raft_write_timeout_s=seconds("raft-write-timeout"),
-        auto_compaction=take("auto-compaction"),
-        auto_compaction_on_quota=take("auto-compaction-on-quota"),
-        initial_auto_compaction_on_quota=take("initial-auto-compaction-on-quota"),
-        compaction_batch_limit=take("compaction-batch-limit"),
-        scrub_interval_s=seconds("scrub-interval"),
-        scrub_bytes_per_s=take("scrub-rate-bytes"),
-        compaction_sleep_interval_s=seconds("compaction-sleep-interval"),
-        watch_progress_notify_interval_s=seconds("watch-progress-notify-interval"),
-        corrupt_check_time_s=seconds("corrupt-check-time"),
-        compact_hash_check_time_s=seconds("compact-hash-check-time"),
-        downgrade_check_time_s=seconds("downgrade-check-time"),
-        bootstrap_defrag_threshold_bytes=take("bootstrap-defrag-threshold-megabytes") << 20,
-        client_tls=take("client-tls"),
-        peer_tls=take("peer-tls"),
-        self_signed_cert_validity_years=take("self-signed-cert-validity"),
-        cipher_suites=take("cipher-suites"),
-        tls_min_version=take("tls-min-version"),
-        tls_max_version=take("tls-max-version"),
-        auth_token=take("auth-token"),
-        auth_token_ttl_s=take("auth-token-ttl"),
-        bcrypt_cost=take("bcrypt-cost"),
-        root_password=inputs.root_password,
-        log=LogConfig(
-            level=take("log-level"),
-            format=take("log-format"),
-            outputs=tuple("stderr" if out in ("default", "systemd/journal") else out for out in take("log-outputs")),
-            rotation=rotation if take("enable-log-rotation") else None,
+    data_dir = Path(values["data-dir"] or f"{values['name']}.etcd")
+    outputs = tuple("stderr" if out in ("default", "systemd/journal") else out for out in values["log-outputs"])
+    computed: dict[str, Any] = {
+        "data_dir": data_dir,
+        "wal_dir": Path(values["wal-dir"]) if values["wal-dir"] else MemberPaths(data_dir).default_wal,
+        "heartbeat_interval_ms": values["heartbeat-interval"],
+        "election_timeout_ms": values["election-timeout"],
+        "quota_backend_bytes": _quota(values["quota-backend-bytes"]),
+        "auto_repair_timeout_s": seconds("auto-repair-timeout"),
+        "grpc_keepalive_min_time_s": seconds("grpc-keepalive-min-time"),
+        "grpc_keepalive_interval_s": seconds("grpc-keepalive-interval"),
+        "grpc_keepalive_timeout_s": seconds("grpc-keepalive-timeout"),
+        "discovery": values["discovery-config"],
+        "raft_read_timeout_s": seconds("raft-read-timeout"),
+        "raft_write_timeout_s": seconds("raft-write-timeout"),
+        "scrub_interval_s": seconds("scrub-interval"),
+        "scrub_bytes_per_s": values["scrub-rate-bytes"],
+        "compaction_sleep_interval_s": seconds("compaction-sleep-interval"),
+        "watch_progress_notify_interval_s": seconds("watch-progress-notify-interval"),
+        "corrupt_check_time_s": seconds("corrupt-check-time"),
+        "compact_hash_check_time_s": seconds("compact-hash-check-time"),
+        "bootstrap_defrag_threshold_bytes": values["bootstrap-defrag-threshold-megabytes"] << 20,
+        "self_signed_cert_validity_years": values["self-signed-cert-validity"],
+        "auth_token_ttl_s": values["auth-token-ttl"],
+        "root_password": inputs.root_password,
+        "log": LogConfig(
+            level=values["log-level"],
+            format=values["log-format"],
+            outputs=outputs,
+            rotation=values["log-rotation"] if values["enable-log-rotation"] else None,
         ),
-        audit=AuditConfig(audit_log, audit_rotation) if audit_log else None,
-        tracing=tracing,
-        warning_unary_request_duration_s=seconds("warning-unary-request-duration"),
-        warning_apply_duration_s=seconds("warning-apply-duration"),
-        metrics=take("metrics"),
-        console=take("console"),
-        convert_etcd_data=take("convert-etcd-data"),
-        force_new_cluster=take("force-new-cluster"),
-        unsafe_no_fsync=take("unsafe-no-fsync"),
-        other=rest,
-        shared=shared,
-        given={key: given.origin for key, given in inputs.values.items()},
-        notices=tuple(inputs.notices),
-    )
+        "audit": AuditConfig(values["audit-log"], values["audit-log-rotation"]) if values["audit-log"] else None,
+        "tracing": _tracing(values),
+        "warning_unary_request_duration_s": seconds("warning-unary-request-duration"),
+        "warning_apply_duration_s": seconds("warning-apply-duration"),
+        "shared": shared,
+        "given": {key: given.origin for key, given in inputs.values.items()},
+        "notices": tuple(inputs.notices),
+    }
+    others = (each.name for each in dataclasses.fields(Config) if each.name not in computed)
+    return Config(**computed, **{name: values[name.replace("_", "-")] for name in others})

@@ -9,7 +9,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from raftkv.config.inputs import Notice
 from raftkv.config.root_password import RootPassword
@@ -175,7 +175,6 @@ class Config:
     listen_peer_urls: tuple[Url, ...]
     initial_advertise_peer_urls: tuple[Url, ...]
     socket_reuse_port: bool
-    socket_reuse_address: bool
 
     max_txn_ops: int
     max_request_bytes: int
@@ -236,7 +235,6 @@ class Config:
     corrupt_check_time_s: float
     """0: the default schedule."""
     compact_hash_check_time_s: float
-    downgrade_check_time_s: float
     bootstrap_defrag_threshold_bytes: int
     """0: never."""
 
@@ -267,8 +265,6 @@ class Config:
     force_new_cluster: bool
     unsafe_no_fsync: bool
 
-    other: Mapping[str, Any]
-    """Flag name -> value of every setting that has no field here; durations in ns."""
     shared: Mapping[str, str]
     """The settings that a new member should copy: see `shared.py`."""
     given: Mapping[str, str]
