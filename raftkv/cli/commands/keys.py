@@ -16,6 +16,7 @@ from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client._methods import COMPACT, DELETE, LOCAL_RANGE, PUT, RANGE
 from raftkv.display.escape import visible_line
+from raftkv.display.units import counted
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -42,11 +43,11 @@ def get(session: Session) -> None:
         request.revision = revision_at(session, args["at"])
     response = session.call(LOCAL_RANGE if request.serializable else RANGE, request)
     if request.count_only:
-        out.response(response, lambda: out.line(str(response.count)))
+        out.result(response, str(response.count))
     elif args["decode"] or args["show-secrets"]:
         _print_decoded(session, request, response)
     else:
-        out.response(response, lambda: _print_kvs(out, response.kvs), lambda: _show_kvs(out, request, response))
+        out.response(response, lambda: out.kvs(response.kvs), lambda: _show_kvs(out, request, response))
 
 
 def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:
@@ -78,11 +79,6 @@ def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rp
         out.note("Key not found." if not request.range_end else "No keys found.")
 
 
-def _print_kvs(out: Output, kvs: Sequence[kv_pb2.KeyValue]) -> None:
-    for kv in kvs:
-        out.kv(kv)
-
-
 def _show_kvs(out: Output, request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:
     if not response.kvs:
         out.note("Key not found." if not request.range_end else "No keys found.")
@@ -90,7 +86,7 @@ def _show_kvs(out: Output, request: rpc_pb2.RangeRequest, response: rpc_pb2.Rang
         for kv in response.kvs:
             out.line(out.data(kv.key))
     elif out.shows_values_only or not request.range_end:
-        _print_kvs(out, response.kvs)
+        out.kvs(response.kvs)
     else:
         show_table(out, response.kvs)
     if response.more:
@@ -105,15 +101,8 @@ def show_table(out: Output, kvs: Sequence[kv_pb2.KeyValue]) -> None:
 
 
 def put(session: Session) -> None:
-    out = session.out
     response = session.call(PUT, put_request(session.args, reads_stdin=True))
-
-    def simple() -> None:
-        out.line("OK")
-        if response.HasField("prev_kv"):
-            out.kv(response.prev_kv)
-
-    out.response(response, simple)
+    session.out.response(response, lambda: session.out.put(response))
 
 
 def delete(session: Session) -> int:
@@ -133,16 +122,12 @@ def delete(session: Session) -> int:
             time.sleep(PAUSE_S)
     response = session.call(DELETE, request)
 
-    def simple() -> None:
-        out.line(str(response.deleted))
-        _print_kvs(out, response.prev_kvs)
-
     def pretty() -> None:
-        out.line("1 key deleted." if response.deleted == 1 else f"{response.deleted:,} keys deleted.")
+        out.line(f"{counted(response.deleted, 'key')} deleted.")
         if response.prev_kvs:
             show_table(out, response.prev_kvs)
 
-    out.response(response, simple, pretty)
+    out.response(response, lambda: out.deletion(response), pretty)
     return 0
 
 

@@ -28,16 +28,14 @@ def grant(session: Session) -> None:
         ttl = NUMBER.parse(text)
     except ValueError:
         raise CommandError(f"{text!r} is not a number of seconds", code=EXIT_BAD_ARGUMENTS) from None
-    out = session.out
     response = session.call(GRANT, rpc_pb2.LeaseGrantRequest(TTL=ttl))
-    out.response(response, lambda: out.line(f"lease {_name(response.ID)} granted with TTL({response.TTL}s)"))
+    session.out.result(response, f"lease {_name(response.ID)} granted with TTL({response.TTL}s)")
 
 
 def revoke(session: Session) -> None:
     lease = lease_id(session.one_argument(_ID))
-    out = session.out
     response = session.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
-    out.response(response, lambda: out.line(f"lease {_name(lease)} revoked"))
+    session.out.result(response, f"lease {_name(lease)} revoked")
 
 
 def time_to_live(session: Session) -> None:
@@ -87,17 +85,12 @@ def keep_alive(session: Session) -> None:
             if out.form in (Format.SIMPLE, Format.PRETTY):
                 out.line(f"lease {_name(lease)} expired or revoked.")
             return
-        _print_renewal(session, response)
+        out.result(response, f"lease {_name(response.ID)} keepalived with TTL({response.TTL})")
+        out.flush()
         if session.flag("once"):
             return
         expires_at = time.monotonic() + response.TTL
         time.sleep(response.TTL / _RENEWALS)
-
-
-def _print_renewal(session: Session, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
-    out = session.out
-    out.response(response, lambda: out.line(f"lease {_name(response.ID)} keepalived with TTL({response.TTL})"))
-    out.flush()
 
 
 def _name(lease: int) -> str:

@@ -104,12 +104,7 @@ def _run(command: Sequence[str], held: Lock) -> int:
 def _print_key(session: Session, key: bytes) -> None:
     out = session.out
     response = session.call(RANGE, rpc_pb2.RangeRequest(key=key))
-
-    def simple() -> None:
-        for kv in response.kvs:
-            out.kv(kv)
-
-    out.response(response, simple)
+    out.response(response, lambda: out.kvs(response.kvs))
     out.flush()
 
 

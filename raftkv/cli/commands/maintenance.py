@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from raftkv.cli.commands.members import member_id
+from raftkv.cli.commands.requests import member_id
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, exit_code, print_error
 from raftkv.cli.framework.session import call
@@ -33,7 +33,6 @@ from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
-    from raftkv.cli.output.pretty import Column
 
 T = TypeVar("T")
 
@@ -218,15 +217,15 @@ def _status_row(endpoint: str, response: rpc_pb2.StatusResponse) -> tuple[str, .
 
 
 def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
-    from raftkv.cli.output.pretty import Column, table
+    from raftkv.cli.output.pretty import EMPTY, Column, table
 
-    columns: tuple[Column, ...] = (
+    columns = (
         Column("ENDPOINT", "bold"),
         Column("ROLE"),
         Column("TERM", is_number=True),
         Column("INDEX", is_number=True),
         Column("SIZE", is_number=True),
-        Column("ERRORS", "red", is_optional=True),
+        Column("ERRORS", "red", is_optional=True, hides_if_empty=True),
         Column("VERSION", is_optional=True),
         Column("IN USE", is_number=True, is_optional=True),
         Column("ID", "cyan", is_optional=True),
@@ -241,15 +240,12 @@ def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
                 str(response.raftTerm),
                 str(response.raftIndex),
                 size(response.dbSize),
-                ", ".join(response.errors),
+                ", ".join(response.errors) or EMPTY,
                 response.version,
                 size(response.dbSizeInUse),
                 f"{response.header.member_id:x}",
             )
         )
-    if not any(row[5] for row in rows):
-        columns = columns[:5] + columns[6:]
-        rows = [row[:5] + row[6:] for row in rows]
     table(columns, rows)
 
 
@@ -385,8 +381,7 @@ def move_leader(session: Session) -> None:
         hint = "None of these members is the leader. List all members in --endpoints"
         raise CommandError(f"no leader endpoint given at [{' '.join(session.endpoints)}]", hint, EXIT_BAD_ARGUMENTS)
     moved = call(client, MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
-    out = session.out
-    out.response(moved, lambda: out.line(f"Leadership transferred from {response.leader:x} to {target:x}"))
+    session.out.result(moved, f"Leadership transferred from {response.leader:x} to {target:x}")
 
 
 def validate_downgrade(session: Session) -> None:
@@ -412,6 +407,5 @@ def _version(session: Session) -> str:
 def _downgrade(
     session: Session, action: rpc_pb2.DowngradeRequest.DowngradeAction.ValueType, name: str, version: str
 ) -> None:
-    out = session.out
     response = session.call(DOWNGRADE, rpc_pb2.DowngradeRequest(action=action, version=version))
-    out.response(response, lambda: out.line(f"Downgrade {name} success, cluster version {response.version}"))
+    session.out.result(response, f"Downgrade {name} success, cluster version {response.version}")

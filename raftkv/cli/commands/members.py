@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.commands.requests import is_serializable
+from raftkv.cli.commands.requests import is_serializable, member_id
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 from raftkv.cli.output.gotext import go_bool, quoted
 from raftkv.cli.output.stream import Format
@@ -37,7 +38,7 @@ def list_members(session: Session) -> None:
 
         out.lines(table_lines(HEADINGS, rows))
         return
-    _print(session, response, [", ".join(row) for row in rows])
+    _print(session, response, [", ".join(row) for row in rows], lambda: _show(response))
 
 
 def _row(member: rpc_pb2.Member) -> tuple[str, ...]:
@@ -51,7 +52,7 @@ def _row(member: rpc_pb2.Member) -> tuple[str, ...]:
     )
 
 
-def _print(session: Session, response: Any, lines: list[str]) -> None:
+def _print(session: Session, response: Any, lines: Sequence[str], pretty: Callable[[], None] | None = None) -> None:
     """`lines`: the plain text. --hex changes the ids in etcdctl's JSON."""
     out = session.out
     if out.form is Format.JSON and out.is_hex:
@@ -59,7 +60,7 @@ def _print(session: Session, response: Any, lines: list[str]) -> None:
 
         out.json(with_hex_ids(response))
         return
-    out.response(response, lambda: out.lines(lines), lambda: _show(response) if response is not None else None)
+    out.response(response, lambda: out.lines(lines), pretty)
 
 
 def _show(response: Any) -> None:
@@ -99,49 +100,29 @@ def add(session: Session) -> None:
         f"ETCD_INITIAL_ADVERTISE_PEER_URLS={quoted(session.flag('peer-urls'))}",
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     ]
-    _say(session, response, *lines)
+    _print(session, response, lines)
 
 
 def remove(session: Session) -> None:
     member = _id(session)
     response = session.call(MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=member))
-    _say(session, response, f"Member {member:16x} removed from cluster {response.header.cluster_id:16x}")
+    _print(session, response, [f"Member {member:16x} removed from cluster {response.header.cluster_id:16x}"])
 
 
 def update(session: Session) -> None:
     member, urls = _id(session), _peer_urls(session)
     response = session.call(MEMBER_UPDATE, rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=urls))
-    _say(session, response, f"Member {member:16x} updated in cluster {response.header.cluster_id:16x}")
+    _print(session, response, [f"Member {member:16x} updated in cluster {response.header.cluster_id:16x}"])
 
 
 def promote(session: Session) -> None:
     member = _id(session)
     response = session.call(MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest(ID=member))
-    _say(session, response, f"Member {member:16x} promoted in cluster {response.header.cluster_id:16x}")
-
-
-def _say(session: Session, response: Any, *lines: str) -> None:
-    out = session.out
-    if out.is_pretty:
-        out.lines(lines)
-    else:
-        _print(session, response, list(lines))
+    _print(session, response, [f"Member {member:16x} promoted in cluster {response.header.cluster_id:16x}"])
 
 
 def _id(session: Session) -> int:
     return member_id(session.one_argument("the member id"))
-
-
-def member_id(text: str) -> int:
-    """Raises CommandError."""
-    try:
-        number = int(text, 16) if text.isalnum() and not text.lower().startswith("0x") else -1
-    except ValueError:
-        number = -1
-    if not 0 <= number < 2**64:
-        hint = "Ids are hexadecimal, as in `raftkv member list`"
-        raise CommandError(f"{text!r} is not a member id", hint, EXIT_BAD_ARGUMENTS)
-    return number
 
 
 def _peer_urls(session: Session) -> list[str]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
@@ -103,9 +105,14 @@ def delete_request(args: ParsedArgs) -> rpc_pb2.DeleteRangeRequest:
 
 def interval(args: ParsedArgs, command: str) -> tuple[bytes, bytes]:
     """`key` and `range_end` of a request. Raises CommandError."""
-    words = [os.fsencode(each) for each in args.positional]
-    if not words or len(words) > 2:
+    if len(args.positional) not in (1, 2):
         raise CommandError(f"{command} needs a key, or the start and end of a range", code=EXIT_BAD_ARGUMENTS)
+    return interval_of(args, args.positional)
+
+
+def interval_of(args: ParsedArgs, texts: Sequence[str]) -> tuple[bytes, bytes]:
+    """What one or two keys mean together with --prefix and --from-key. Raises CommandError."""
+    words = [os.fsencode(each) for each in texts]
     is_prefix, is_open = args["prefix"], args["from-key"]
     if is_prefix and is_open:
         raise _contradiction("--prefix", "--from-key")
@@ -122,16 +129,20 @@ def interval(args: ParsedArgs, command: str) -> tuple[bytes, bytes]:
 
 def lease_id(text: str) -> int:
     """Raises CommandError."""
-    digits = text[1:] if text[:1] in ("-", "+") else text
-    try:
-        number = int(text, 16) if digits.isalnum() and not digits.lower().startswith("0x") else None
-    except ValueError:
-        number = None
-    if number is None or not -(2**63) <= number < 2**63:
-        raise CommandError(
-            f"{text!r} is not a lease id", "Ids are hexadecimal, as in `raftkv lease list`", EXIT_BAD_ARGUMENTS
-        )
-    return number
+    return _hexadecimal_id(text, "lease", range(-(2**63), 2**63))
+
+
+def member_id(text: str) -> int:
+    """Raises CommandError."""
+    return _hexadecimal_id(text, "member", range(2**64))
+
+
+def _hexadecimal_id(text: str, noun: str, valid: range) -> int:
+    sign = "[+-]?" if valid.start < 0 else ""
+    if not re.fullmatch(f"{sign}[0-9A-Fa-f]+", text) or int(text, 16) not in valid:
+        hint = f"Ids are hexadecimal, as in `raftkv {noun} list`"
+        raise CommandError(f"{text!r} is not a {noun} id", hint, EXIT_BAD_ARGUMENTS)
+    return int(text, 16)
 
 
 def _contradiction(one: str, other: str) -> CommandError:

@@ -55,12 +55,8 @@ def _print(out: Output, response: rpc_pb2.TxnResponse) -> None:
     for result in response.responses:
         out.line()
         if result.HasField("response_range"):
-            kvs = list(result.response_range.kvs)
+            out.kvs(result.response_range.kvs)
         elif result.HasField("response_put"):
-            out.line("OK")
-            kvs = [result.response_put.prev_kv] if result.response_put.HasField("prev_kv") else []
+            out.put(result.response_put)
         else:
-            out.line(str(result.response_delete_range.deleted))
-            kvs = list(result.response_delete_range.prev_kvs)
-        for kv in kvs:
-            out.kv(kv)
+            out.deletion(result.response_delete_range)

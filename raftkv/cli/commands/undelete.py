@@ -11,6 +11,7 @@ from raftkv.cli.commands.revision_times import revision_at
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
 from raftkv.cli.output.stream import Format
 from raftkv.client import Compacted, Key, NotFound, Op, OutcomeUnknown
+from raftkv.display.units import counted
 from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
@@ -67,8 +68,7 @@ def undelete(session: Session) -> None:
         session.out.json({"revision": revision, **counts})
         return
     outcome = "would be restored" if args["dry-run"] else "restored"
-    keys = "1 key" if tally.restored == 1 else f"{tally.restored:,} keys"
-    session.out.line(f"{keys} {outcome}, as stored at revision {revision}.")
+    session.out.line(f"{counted(tally.restored, 'key')} {outcome}, as stored at revision {revision}.")
     if tally.existing:
         session.out.line(f"Keys that exist and were not changed: {tally.existing:,}")
     if tally.expired:

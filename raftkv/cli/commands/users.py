@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.commands.requests import interval_of
 from raftkv.cli.framework.connection import ask_password
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 from raftkv.cli.framework.program import program_name
@@ -101,13 +102,13 @@ def add_user(session: Session) -> None:
     request = rpc_pb2.AuthUserAddRequest(
         name=name, password=password, options=auth_pb2.UserAddOptions(no_password=session.flag("no-password"))
     )
-    _say(session, session.call(USER_ADD, request), f"User {name} created")
+    session.out.result(session.call(USER_ADD, request), f"User {name} created")
 
 
 def change_password(session: Session) -> None:
     name = session.one_argument("the name of the user")
     request = rpc_pb2.AuthUserChangePasswordRequest(name=name, password=_new_password(session, name))
-    _say(session, session.call(USER_CHANGE_PASSWORD, request), "Password updated")
+    session.out.result(session.call(USER_CHANGE_PASSWORD, request), "Password updated")
 
 
 def _new_password(session: Session, name: str) -> str:
@@ -124,7 +125,7 @@ def _new_password(session: Session, name: str) -> str:
 
 def delete_user(session: Session) -> None:
     name = session.one_argument("the name of the user")
-    _say(session, session.call(USER_DELETE, rpc_pb2.AuthUserDeleteRequest(name=name)), f"User {name} deleted")
+    session.out.result(session.call(USER_DELETE, rpc_pb2.AuthUserDeleteRequest(name=name)), f"User {name} deleted")
 
 
 def get_user(session: Session) -> None:
@@ -155,13 +156,13 @@ def list_users(session: Session) -> None:
 def grant_role(session: Session) -> None:
     user, role = _user_and_role(session)
     response = session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role))
-    _say(session, response, f"Role {role} is granted to user {user}")
+    session.out.result(response, f"Role {role} is granted to user {user}")
 
 
 def revoke_role(session: Session) -> None:
     user, role = _user_and_role(session)
     response = session.call(USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role))
-    _say(session, response, f"Role {role} is revoked from user {user}")
+    session.out.result(response, f"Role {role} is revoked from user {user}")
 
 
 def _user_and_role(session: Session) -> tuple[str, str]:
@@ -170,21 +171,17 @@ def _user_and_role(session: Session) -> tuple[str, str]:
     return session.arguments[0], session.arguments[1]
 
 
-def _say(session: Session, response: Any, text: str) -> None:
-    session.out.response(response, lambda: session.out.line(text))
-
-
 # --- role -------------------------------------------------------------------------------------------------------------
 
 
 def add_role(session: Session) -> None:
     name = session.one_argument("the name of the role")
-    _say(session, session.call(ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=name)), f"Role {name} created")
+    session.out.result(session.call(ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=name)), f"Role {name} created")
 
 
 def delete_role(session: Session) -> None:
     name = session.one_argument("the name of the role")
-    _say(session, session.call(ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role=name)), f"Role {name} deleted")
+    session.out.result(session.call(ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role=name)), f"Role {name} deleted")
 
 
 def get_role(session: Session) -> None:
@@ -230,7 +227,7 @@ def grant_permission(session: Session) -> None:
     key, end = _permission_interval(session, session.arguments[2:])
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.Type.Value(kind.upper()), key=key, range_end=end)
     response = session.call(ROLE_GRANT, rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
-    _say(session, response, f"Role {role} updated")
+    session.out.result(response, f"Role {role} updated")
 
 
 def revoke_permission(session: Session) -> None:
@@ -244,18 +241,9 @@ def revoke_permission(session: Session) -> None:
     if end:
         what = b"range [%s, <open ended>" % shown if end == TO_THE_END else b"range [%s, %s)" % (shown, end)
     text = b"Permission of %s is revoked from role %s" % (what, os.fsencode(role))
-    session.out.response(response, lambda: session.out.line(text))
+    session.out.result(response, text)
 
 
 def _permission_interval(session: Session, words: tuple[str, ...]) -> tuple[bytes, bytes]:
-    is_prefix, is_open = session.flag("prefix"), session.flag("from-key")
-    if is_prefix and is_open:
-        raise CommandError("--prefix and --from-key are mutually exclusive", "Use only one", EXIT_BAD_ARGUMENTS)
-    if (is_prefix or is_open) and len(words) == 2:
-        raise CommandError("--prefix and --from-key take one key, but two were given", code=EXIT_BAD_ARGUMENTS)
-    key = os.fsencode(words[0])
-    if len(words) == 2:
-        return key or TO_THE_END, os.fsencode(words[1])
-    if is_prefix:
-        return key or TO_THE_END, after_prefix(key)
-    return key or TO_THE_END, TO_THE_END if is_open else b""
+    key, end = interval_of(session.args, words)
+    return key or TO_THE_END, end

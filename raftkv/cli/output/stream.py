@@ -15,7 +15,7 @@ from raftkv.display.escape import visible, visible_json, visible_line
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from raftkv.pb import kv_pb2
+    from raftkv.pb import kv_pb2, rpc_pb2
 
 
 class Format(Enum):
@@ -52,6 +52,10 @@ class Output:
             simple()
         else:
             self._print(message)
+
+    def result(self, message: Message, text: bytes | str) -> None:
+        """Print a response whose plain form is one line."""
+        self.response(message, lambda: self.line(text))
 
     def confirm(self, message: Message, text: str) -> None:
         """Print a confirmation. etcdctl prints the same text in every format."""
@@ -107,6 +111,19 @@ class Output:
         if not self.shows_values_only:
             self.line(self.data(kv.key))
         self.text(self.data(kv.value))
+
+    def kvs(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
+        for kv in kvs:
+            self.kv(kv)
+
+    def put(self, response: rpc_pb2.PutResponse) -> None:
+        self.line("OK")
+        if response.HasField("prev_kv"):
+            self.kv(response.prev_kv)
+
+    def deletion(self, response: rpc_pb2.DeleteRangeResponse) -> None:
+        self.line(str(response.deleted))
+        self.kvs(response.prev_kvs)
 
     def change(self, event: kv_pb2.Event) -> None:
         """One line for a terminal: revision, event type, key and value."""
