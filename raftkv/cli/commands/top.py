@@ -112,9 +112,8 @@ def _measure(session: Session, seconds: float, depth: int) -> Iterator[Measured]
 
 def _query_members(session: Session, seconds: float, depth: int, *, is_last: bool = False) -> Measured:
     """A member counts only its own clients. Failures go to stderr. `is_last`: do not retry."""
+    members = call(session.client, MEMBER_LIST, rpc_pb2.MemberListRequest()).members
     client = session.client.with_timeout(seconds + GRACE_S)
-    members = call(client, MEMBER_LIST, rpc_pb2.MemberListRequest()).members
-
     results: SimpleQueue[tuple[int, inspect_pb2.RequestsResponse | Exception]] = SimpleQueue()
 
     def query(member_id: int) -> None:
