@@ -24,9 +24,7 @@ LOST: Final = 1
 """The kind of a message that counts dropped records."""
 
 BUFFER_BYTES: Final = 1 << 20
-"""Size of the read buffer, and of the socket buffers requested from the kernel, which may grant less."""
-MAX_IDLE_BUFFER_BYTES: Final = 8 << 20
-"""A buffer that had to grow is kept up to this size."""
+"""Size of one read, and of the socket buffers requested from the kernel, which may grant less."""
 JOINED_BYTES: Final = 64 << 10
 """A smaller batch is joined with its length, for a single write. A larger one is not copied."""
 FORMAT: Final = 2
@@ -57,9 +55,8 @@ class SocketEnd:
         self._out: list[Message] = []
         self._unsent: deque[memoryview] = deque()
         """The sender bounds it by waiting for `is_drained`."""
-        self._buffer = bytearray(BUFFER_BYTES)
-        self._held = 0
-        """Buffered bytes of an incomplete batch."""
+        self._received = bytearray()
+        """The start of an incomplete batch."""
         self.closed = False
         sock.setblocking(False)
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
@@ -138,39 +135,22 @@ class SocketEnd:
 
     def _read(self) -> None:
         try:
-            size = self._sock.recv_into(memoryview(self._buffer)[self._held :])
+            data = self._sock.recv(BUFFER_BYTES)
         except BlockingIOError:
             return
         except OSError:
-            size = 0
-        if not size:
+            data = b""
+        if not data:
             self._disconnect()
             return
-        self._held += size
-        view = memoryview(self._buffer)[: self._held]
-        at = 0
-        while len(view) - at >= _LENGTH.size and not self.closed:
-            [length] = _LENGTH.unpack_from(view, at)
-            end = at + _LENGTH.size + length
-            if end > len(view):
+        self._received += data
+        while len(self._received) >= _LENGTH.size and not self.closed:
+            end = _LENGTH.size + _LENGTH.unpack_from(self._received)[0]
+            if end > len(self._received):
                 break
-            batch = marshal.loads(view[at + _LENGTH.size : end])
-            at = end
+            batch = marshal.loads(self._received[_LENGTH.size : end])
+            del self._received[:end]
             self._on_batch(batch)
-        if at:
-            self._buffer[: len(view) - at] = bytes(view[at:])
-            self._held -= at
-        self._resize_buffer()
-
-    def _resize_buffer(self) -> None:
-        """The buffer must be able to hold all of the batch being received."""
-        needed = BUFFER_BYTES
-        if self._held >= _LENGTH.size:
-            needed = max(needed, _LENGTH.size + _LENGTH.unpack_from(self._buffer)[0])
-        if needed > len(self._buffer) or (needed == BUFFER_BYTES and len(self._buffer) > MAX_IDLE_BUFFER_BYTES):
-            buffer = bytearray(needed)
-            buffer[: self._held] = memoryview(self._buffer)[: self._held]
-            self._buffer = buffer
 
     def _disconnect(self) -> None:
         if not self.closed:
