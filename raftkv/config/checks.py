@@ -190,7 +190,7 @@ def _advertise_hosts(context: CheckContext) -> None:
                 )
 
 
-_BOOTSTRAP_FLAGS: Final = ("initial-cluster", "discovery", "discovery-endpoints", "discovery-srv")
+_BOOTSTRAP_FLAGS: Final = ("initial-cluster", "discovery-endpoints", "discovery-srv")
 
 
 def _single_bootstrap_source(context: CheckContext) -> None:

@@ -252,7 +252,7 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
     for name in ("raft-read-timeout", "raft-write-timeout"):
         values[name] = max(values[name], _MIN_RAFT_IO_NS)
     members = read(parse_initial_cluster, "initial-cluster")
-    if not members and not (values["discovery"] or values["discovery-endpoints"] or values["discovery-srv"]):
+    if not members and not (values["discovery-endpoints"] or values["discovery-srv"]):
         members = {values["name"]: values["initial-advertise-peer-urls"]}
     values["initial-cluster"] = members
     chosen = read(partial(parse_feature_gates, old_flags=inputs.gates), "feature-gates")

@@ -165,7 +165,6 @@ def test_listen_client_urls_require_advertise_client_urls() -> None:
     "argv",
     [
         ("--initial-cluster=a=http://h:1", "--discovery-srv=example.org"),
-        ("--discovery=http://x", "--discovery-srv=example.org"),
         ("--discovery-srv=example.org", "--discovery-endpoints=h:1", "--discovery-token=t"),
     ],
 )
@@ -372,7 +371,7 @@ def test_cluster_settings_load_without_warnings(state: str) -> None:
 
 
 def test_default_values_of_unsupported_settings_are_accepted() -> None:
-    assert load(["--cert-file=", "--client-cert-auth=false", "--discovery="], {}).notices == ()
+    assert load(["--cert-file=", "--client-cert-auth=false", "--discovery="], {}).discovery is None
 
 
 def test_settings_and_gates_without_effect_log_a_warning() -> None:
