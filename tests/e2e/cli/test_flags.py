@@ -122,6 +122,11 @@ def test_a_password_in_a_flag_wins_over_the_variables(
     assert login_of(with_environment(read(words, GLOBAL, "get"), environ)) == login
 
 
+def test_a_negated_switch_does_not_suggest_its_opposite() -> None:
+    with pytest.raises(CommandError, match="Did you mean --prefix=false"):
+        parsed("--no-prefix")
+
+
 def test_password_file_with_bom_and_crlf(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes("\ufeffpässword\r\n".encode())
