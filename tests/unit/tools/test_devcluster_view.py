@@ -53,6 +53,10 @@ def page(name: str, role: str = "follower", term: int = 4, commit: int = 120, **
         "db": {"size_bytes": 73_728, "in_use_bytes": 1, "quota_bytes": 1},
         "alarms": [],
         "peers": peers,
+        "members": [
+            {"id": id_, "name": each, "peer_urls": [], "client_urls": [], "is_learner": False}
+            for each, id_ in IDS.items()
+        ],
     } | fields
 
 
@@ -95,7 +99,7 @@ def test_each_fault_is_shown_with_the_command_that_undoes_it(cluster: LocalClust
 
 def test_a_removed_member_is_not_to_be_started(cluster: LocalCluster) -> None:
     leader = page("m1", "leader")
-    del leader["peers"][1]
+    del leader["peers"][1], leader["members"][2]
     assert view_of(cluster, leader, "starting", "dead").advice == ()
 
 
