@@ -106,9 +106,6 @@ class Admission:
 
         return handle
 
-    def _send_away(self, call: Call) -> None:
-        reject(call, not_executed(call.metadata("user-agent"), self.why_closed))
-
     def on_error(self, error: Exception) -> tuple[Code, str] | None:
         """See `Method.on_error`."""
         return (STOPPED.code, STOPPED.text) if self.report_if_corrupt(error) else None
@@ -128,7 +125,7 @@ class Admission:
 
         def admit(call: Call, message: bytes) -> None:
             if self.why_closed and not is_probe:
-                self._send_away(call)
+                reject(call, not_executed(self.why_closed))
                 return
             if not member.leader_id and needs_leader and _wants_leader(call):
                 reject(call, NO_LEADER)
@@ -163,7 +160,7 @@ class Admission:
 
         def admit(call: Call) -> StreamReceiver:
             if self.why_closed and not row.is_probe:
-                self._send_away(call)
+                reject(call, not_executed(self.why_closed))
                 return RejectedStream()
             if row.wants_leader and not self._member.leader_id and _wants_leader(call):
                 reject(call, NO_LEADER)

@@ -21,9 +21,6 @@ from raftkv.storage import backend
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
 
-_UNVERSIONED_CLIENT: Final = "raftkv-client"
-"""The user agent of raftkv's clients before 0.5.0. They move on and retry after "no leader"."""
-
 
 class Status(NamedTuple):
     code: Code
@@ -216,9 +213,9 @@ def status_of(error: Exception) -> Status:
     return status or Status(Code.UNKNOWN, str(error) or type(error).__name__)
 
 
-def not_executed(user_agent: str | None, why: str) -> Status:
+def not_executed(why: str) -> Status:
     """The status after which raftkv's own clients send a call to another member, even if it is a write."""
-    return NO_LEADER if user_agent == _UNVERSIONED_CLIENT else Status(Code.UNAVAILABLE, not_sent(why))
+    return Status(Code.UNAVAILABLE, not_sent(why))
 
 
 def for_login(status: Status) -> Status:

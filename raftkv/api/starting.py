@@ -73,8 +73,8 @@ class Starting:
     def handle_peer(self, exchange: HttpExchange) -> None:
         serve_unavailable(self.activity, exchange)
 
-    def _reject(self, metadata: Callable[[str], str | None]) -> tuple[Code, str]:
-        return errors.not_executed(metadata("user-agent"), f"{TEXT_STARTING}: it is {self.activity}")
+    def _reject(self, _metadata: Callable[[str], str | None]) -> tuple[Code, str]:
+        return errors.not_executed(f"{TEXT_STARTING}: it is {self.activity}")
 
 
 def _unreachable(*_arguments: object) -> None:

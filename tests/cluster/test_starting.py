@@ -1,6 +1,5 @@
 """The client port of a member that does not serve yet: it accepts connections, and holds them as etcd does."""
 
-import asyncio
 import json
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,8 +14,6 @@ from raftkv.cli.main import run
 from raftkv.client import AsyncClient, Client, Unavailable
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.pb import rpc_pb2
-from raftkv.rpc.channel import Channel
-from raftkv.rpc.codes import RpcError
 from raftkv.system.launcher.ports import HOST
 from raftkv.tools.http_client import BadResponse, HttpClient
 from tests.support.cluster import Cluster, Member
@@ -89,13 +86,6 @@ async def test_own_clients_do_not_wait_for_a_starting_member_if_another_serves(
     run(["status", "-o", "json", f"--endpoints={other.endpoint}"])
     states = {each["name"]: each["state"] for each in json.loads(capsys.readouterr().out)["members"]}
     assert states[cut_off.name] == "starting"
-
-    # Release 0.4's client retries a write after this error, and not after one that it does not know.
-    earlier = Channel(
-        asyncio.get_running_loop(), HOST, cut_off.client_port, user_agent="raftkv-client", connect_timeout_s=START_S
-    )
-    with closing(earlier), pytest.raises(RpcError, match="etcdserver: no leader"):
-        await earlier.unary_future(b"/etcdserverpb.KV/Put", b"")
     assert cut_off.terminate() == 0
 
 

@@ -33,7 +33,6 @@ _log = logging.getLogger(__name__)
 
 CHUNK_BYTES: Final = 1 << 20
 """The thread reads and hashes this much at a time."""
-_LEGACY_USER_AGENT: Final = "raftkv-snapshot"
 
 
 class Snapshots:
@@ -45,19 +44,11 @@ class Snapshots:
         return {"etcdserverpb.Maintenance/Snapshot": self.open}
 
     def open(self, call: Call) -> StreamReceiver:
-        if _wants_own_format(call):
+        if call.metadata(FORMAT_KEY) == RAFTKV_FORMAT:
             return SnapshotStream(self._sender, call)
         if quotas := len(self._store.all_quotas):
             _log.warning("snapshot in etcd's format omits the prefix quotas", extra={"kv": {"quotas": quotas}})
         return EtcdSnapshotStream(self._sender, call)
-
-
-def _wants_own_format(call: Call) -> bool:
-    wanted = call.metadata(FORMAT_KEY)
-    if wanted is None:
-        # `raftkv snapshot save` of earlier releases sends no format, and cannot restore etcd's.
-        return (call.metadata("user-agent") or "").startswith(_LEGACY_USER_AGENT)
-    return wanted == RAFTKV_FORMAT
 
 
 class SnapshotStream:

@@ -113,10 +113,8 @@ async def test_the_client_gets_the_file_and_its_hash(service: Snapshots, fake_no
     ("metadata", "is_etcd_format"),
     [
         ({}, True),
-        ({"user-agent": "grpc-go/1.83"}, True),
         ({"raftkv-snapshot-format": "raftkv"}, False),
-        ({"user-agent": "raftkv-snapshot"}, False),  # `raftkv snapshot save` of an earlier release
-        ({"user-agent": "raftkv-snapshot", "raftkv-snapshot-format": "etcd"}, True),
+        ({"raftkv-snapshot-format": "etcd"}, True),
     ],
 )
 async def test_the_client_chooses_the_format(

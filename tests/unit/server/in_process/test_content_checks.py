@@ -140,7 +140,7 @@ async def test_outvoted_member_rejects_calls_until_it_is_cleared(make_cluster: M
     member.node.content_checks.check_within(0.0)
     await until(lambda: member.node.backend.reject_pins, "it is outvoted")
     rejected = [api.call(RANGE, get), api.call(WATCH, WATCH_K)]
-    assert [each.failure for each in rejected] == [not_executed(None, Condition.OUTVOTED.value)] * 2
+    assert [each.failure for each in rejected] == [not_executed(Condition.OUTVOTED.value)] * 2
     assert watch.failure is not None
     statuses: list[int] = []
     probe(member.node, "/readyz", statuses.append)

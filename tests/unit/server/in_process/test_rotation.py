@@ -58,19 +58,6 @@ async def test_calls_that_wait_end_and_new_ones_are_sent_elsewhere(make_cluster:
     assert await until(lambda: link.not_serving.get("out_of_rotation"), "its peers know") == why
 
 
-@pytest.mark.parametrize(
-    ("user_agent", "text"),
-    [
-        ("grpc-go/1.75.0", not_sent("why")),
-        ("raftkv-client", errors.NO_LEADER.text),
-        ("raftkv-client/0.5.0", not_sent("why")),
-        (None, not_sent("why")),
-    ],
-)
-def test_only_our_first_client_gets_an_error_of_its_own(user_agent: str | None, text: str) -> None:
-    assert errors.not_executed(user_agent, "why") == (errors.Code.UNAVAILABLE, text)
-
-
 @pytest.mark.parametrize("fault", ["full", "stalled"])
 async def test_a_waiter_that_is_sent_away_keeps_its_place(cluster: InProcessCluster, fault: str) -> None:
     """A deletion of its claim could arrive after its retry has got the lock, which would then have two holders."""
