@@ -995,7 +995,7 @@ class ChildrenRequest(_message.Message):
     one page, and `start` is ignored.
     """
     linearizable: _builtins.bool
-    """First wait until this member has applied all acknowledged writes, as Range does. 0.5.0 and older ignore it."""
+    """First wait until this member has applied all acknowledged writes, as Range does."""
     def __init__(
         self,
         *,

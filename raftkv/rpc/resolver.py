@@ -38,7 +38,7 @@ MAX_DENIED_S: Final = 300.0
 RETRY_S: Final = 15.0
 """Interval between lookups of a name whose last result is in use."""
 _DENIED: Final = "denied"
-"""Key of the times in the saved results. Earlier releases ignore it, because its value is not a list."""
+"""Key of the times in the saved results. No name can collide with it: their keys have a colon or a space."""
 
 Query = Callable[[], list[str]]
 """May block. Raises OSError if it learns nothing, which includes "no such name". An empty result revokes the earlier

@@ -112,7 +112,7 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
         "connected_for_s": None if link.up_since_s is None else round(node.now() - link.up_since_s, 3),
         # Only while connected: old round-trip times would look current.
         "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,
-        # Earlier releases read the typical round trip under this name.
+        # A median, under the name by which 0.7.0 sends and reads it.
         "mean_rtt_s": round(link.median_rtt_s, 6) if link.up and link.rtt_s is not None else None,
         "fault": link.fault,
         "not_serving": link.not_serving,

@@ -82,7 +82,6 @@ FAMILIES: Final = (
 
 MetricsExcerpt: TypeAlias = "Callable[[Iterable[str]], str]"
 """Returns these families of /metrics."""
-_OUTAGES: Final = {Code.DEADLINE_EXCEEDED: Outage.TIMED_OUT, Code.UNIMPLEMENTED: Outage.OLDER_RELEASE}
 
 
 class ClusterCheck:
@@ -150,7 +149,7 @@ class ClusterCheck:
 
     def _on_report(self, context: tuple[Collector, rpc_pb2.Member], code: Code, text: str, response: bytes) -> None:
         collector, member = context
-        outage = Outage.REPAIRING if text == REPAIRING else _OUTAGES.get(code, Outage.OTHER)
+        outage = Outage.REPAIRING if text == REPAIRING else Outage.OTHER
         collector.add(member.ID, _decode(member, response) if code is Code.OK else text, outage)
         if collector.pending:
             return
@@ -231,7 +230,7 @@ def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:
     except Exception as error:
         return f"its response cannot be decoded: {error}"
     pages = Pages(Metrics(report.metrics), page if isinstance(page, dict) else {}, None)
-    settings = {each.name: each.value for each in listed} if report.settings else None
+    settings = {each.name: each.value for each in listed}
     return Report(", ".join(member.clientURLs), status, (), pages, settings, events=report.events)
 
 

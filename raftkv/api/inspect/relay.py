@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import MEMBER_NOT_FOUND, TOO_MANY_REQUESTS, Status, reject
 from raftkv.fair_queue import Caller, FairQueue, Ticket
-from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING
+from raftkv.observability.health.view import REPAIRING
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.transport.protocol import INSPECT
@@ -27,7 +27,6 @@ MAX_IN_FLIGHT: Final = 128
 MAX_IN_FLIGHT_PER_CONNECTION: Final = 8
 """A peer cannot tell clients apart, so the relaying member shares its capacity between them."""
 MAX_WAITING: Final = 1024
-_UNKNOWN: Final = "this member runs an older raftkv that does not support {}"
 
 OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
 """on_response(context, code, text, response)."""
@@ -50,7 +49,7 @@ class Relay:
         """Handle a call relayed by a peer, which has already checked its client's permissions."""
         found = self._handlers.get(request.method)
         if found is None:
-            call.fail(Code.UNIMPLEMENTED, _UNKNOWN.format(request.method))
+            call.fail(Code.UNIMPLEMENTED, f"this member does not support {request.method}: upgrade it")
             return
         parse, handler = found
         try:
@@ -80,12 +79,8 @@ class Relay:
             text = REPAIRING if self._is_repairing(member_id) else "not connected to that member"
             on_response(context, Code.UNAVAILABLE, text, b"")
             return
-
-        def on_result(_: None, code: Code, text: str, response: bytes) -> None:
-            on_response(context, code, OLDER_RELEASE if code is Code.UNIMPLEMENTED else text, response)
-
         request = peer_pb2.InspectRequest(method=method, body=body)
-        link.call(INSPECT, request.SerializeToString(), on_result, None, timeout_s)
+        link.call(INSPECT, request.SerializeToString(), on_response, context, timeout_s)
 
     def ask_for(
         self,

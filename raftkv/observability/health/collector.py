@@ -134,7 +134,7 @@ def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
 
 def with_closed_ports(view: ClusterView, diagnose: Callable[[str], inspect_pb2.ClusterResponse | None]) -> ClusterView:
     """Tell the members that have closed their client ports from those that are down, where the peers' pages do not:
-    because the client URLs serve only gRPC, or the peers run 0.6.0. `diagnose`: Inspect.Cluster at an endpoint."""
+    because the client URLs serve only gRPC. `diagnose`: Inspect.Cluster at an endpoint."""
     refused = {each.id for each in view.members if Outage.REFUSED in each.outage and not each.by_peers}
     asked = next((each.report for each in view.members if each.report and each.report.settings is not None), None)
     diagnosis = diagnose(asked.endpoint) if refused and asked else None

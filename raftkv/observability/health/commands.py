@@ -18,7 +18,6 @@ SYSTEMD: Final = "systemd"
 COMPOSE: Final = "compose"
 LOCAL: Final = "cluster"
 """`raftkv cluster`."""
-"""In the directory of `raftkv cluster`: names the file with root's password."""
 _SUPERVISOR: Final = re.compile(rf"({SYSTEMD}|{COMPOSE}):(\w[\w.-]*)|{LOCAL}", re.ASCII)
 
 _COMPOSE_PROJECTS: Final = ("raftkv", "raftkv5", "raftkv-tls")

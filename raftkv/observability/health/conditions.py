@@ -36,7 +36,7 @@ class NotServing(NamedTuple):
 
 
 def why_not_serving(page: Mapping[str, Any]) -> NotServing | None:
-    """None if the member serves, or does not say: etcd, or an earlier release."""
+    """None if the member serves, or does not say, like etcd."""
     if page.get("is_serving") is not False:
         return None
     conditions = page.get("conditions")

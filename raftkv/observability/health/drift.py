@@ -64,7 +64,7 @@ def drifts(view: ClusterView) -> Iterator[Drift]:
 
 def _value(report: Report, setting: str) -> str | None:
     """The part of the value that must agree. None: the member does not report it."""
-    if setting == QUOTA:  # etcd and older releases report this one too
+    if setting == QUOTA:  # etcd reports this one too
         quota = quota_bytes(report)
         return str(quota) if quota else "none" if report.is_raftkv else None
     if report.settings is None:

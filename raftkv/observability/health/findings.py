@@ -56,7 +56,7 @@ from raftkv.observability.health.thresholds import (
     SLOW_SYNC_S,
     is_due,
 )
-from raftkv.observability.health.view import OLDER_RELEASE, Outage
+from raftkv.observability.health.view import Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
@@ -540,9 +540,7 @@ def _is_unexplained(view: ClusterView, member: MemberView) -> bool:
 
 def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> Iterator[Finding]:
     name = member.name
-    if Outage.OLDER_RELEASE in member.outage:
-        yield Finding(Level.ATTENTION, f"{name} cannot be checked from here: {OLDER_RELEASE}.", "Upgrade it.", "", name)
-    elif Outage.REPAIRING in member.outage:
+    if Outage.REPAIRING in member.outage:
         yield Finding(
             Level.ATTENTION,
             f"{name} is offline to repair corrupt data from its peers.",

@@ -40,11 +40,6 @@ def _status(page: dict[str, Any]) -> rpc_pb2.StatusResponse:
 
 
 def _members(page: dict[str, Any]) -> tuple[rpc_pb2.Member, ...]:
-    if "members" not in page:  # older releases list only their peers, without roles and client URLs
-        peers = (
-            rpc_pb2.Member(ID=_id(each["id"]), name=each["name"], peerURLs=[each["url"]]) for each in page["peers"]
-        )
-        return (rpc_pb2.Member(ID=_id(page["id"]), name=page["name"], isLearner=page["is_learner"]), *peers)
     return tuple(
         rpc_pb2.Member(
             ID=_id(each["id"]),

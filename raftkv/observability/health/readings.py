@@ -153,7 +153,7 @@ def sync_p99_s(member: MemberView) -> float | None:
 
 
 def has_only_totals(member: MemberView) -> bool:
-    """It has no recent figures, only histograms since its start: etcd, or an earlier release."""
+    """Like etcd, it has no recent figures, only histograms since its start."""
     return member.pages is not None and _RECENT_SYNC not in member.pages.member
 
 

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
 BUILD: Final = "raftkv_build_info"
 """A metric that only raftkv has."""
-OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not report its health"
-"""The error for a peer that does not implement the Inspect RPC."""
 REPAIRING: Final = "it is offline to repair corrupt data"
 """The error for a member that serves only its probes and a few metrics."""
 DISK_FULL: Final = "the disk of this member is full"
@@ -27,7 +25,7 @@ class Expiry(NamedTuple):
     time_s: float
     """Unix time."""
     lifetime_s: float
-    """Its whole validity period. Infinite if an earlier release does not report it."""
+    """Its whole validity period. Infinite if it is not known."""
 
 
 class Pages(NamedTuple):
@@ -77,7 +75,6 @@ class Outage(Flag):
     TIMED_OUT = auto()
     TLS = auto()
     REPAIRING = auto()
-    OLDER_RELEASE = auto()
     STARTING = auto()
 
 

@@ -35,7 +35,7 @@ def test_earliest_call_with_a_revision_is_its_author(fake_node: FakeNode) -> Non
     def link(time: str) -> Any:
         found = inspect_pb2.AuthorsResponse(authors=[inspect_pb2.Author(revision=5, time=time)])
         return SimpleNamespace(
-            up=True, call=lambda *arguments: arguments[2](None, Code.OK, "", found.SerializeToString())
+            up=True, call=lambda *arguments: arguments[2](arguments[3], Code.OK, "", found.SerializeToString())
         )
 
     links: Any = {8: link("12:00:01"), 9: link("12:00:02")}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from math import inf, nan
 from types import SimpleNamespace
 from typing import Any
@@ -13,7 +14,6 @@ import pytest
 from raftkv.api.inspect import cluster as module
 from raftkv.api.inspect.cluster import ClusterCheck
 from raftkv.api.inspect.relay import TIMEOUT_S, Relay
-from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.timeline.events import MAX_PER_KIND, Events
@@ -34,12 +34,12 @@ class FakeLink:
         self.requests: list[tuple[peer_pb2.InspectRequest, Callable[..., None]]] = []
         self.wait_s = 0.0
 
-    def call(self, _path: bytes, request: bytes, on_done: Callable[..., None], _context: None, wait_s: float) -> None:
+    def call(self, _path: bytes, request: bytes, on_done: Callable[..., None], context: object, wait_s: float) -> None:
         self.wait_s = wait_s
-        self.requests.append((peer_pb2.InspectRequest.FromString(request), on_done))
+        self.requests.append((peer_pb2.InspectRequest.FromString(request), partial(on_done, context)))
 
     def respond(self, code: Code = Code.OK, text: str = "", response: bytes = b"") -> None:
-        self.requests.pop(0)[1](None, code, text, response)
+        self.requests.pop(0)[1](code, text, response)
 
 
 def status_of(member_id: int) -> rpc_pb2.StatusResponse:
@@ -103,7 +103,6 @@ def test_concurrent_callers_share_one_query(check: ClusterCheck, link: FakeLink)
 @pytest.mark.parametrize(
     ("respond", "error"),
     [
-        ((Code.UNIMPLEMENTED, "unknown method"), OLDER_RELEASE),
         ((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), "context deadline exceeded"),
         ((Code.OK, "", b"\xff"), "its response cannot be decoded"),
     ],

@@ -129,7 +129,7 @@ def test_relayed_calls_of_a_connection_are_bounded() -> None:
         handle(call, inspect_pb2.WatchersRequest(member_id=2), b"")
     assert len(sent) == MAX_IN_FLIGHT_PER_CONNECTION + 1
     for arguments in sent:  # grows meanwhile
-        arguments[2](None, Code.OK, "", b"response")
+        arguments[2](arguments[3], Code.OK, "", b"response")
     assert all(call.replies for call in calls)
 
 

@@ -11,7 +11,7 @@ from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.readings import entries_behind
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import OLDER_RELEASE, Alarm, ClusterView, MemberView, Outage, Pages, Unreachable
+from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Pages, Unreachable
 from raftkv.pb import rpc_pb2
 from tests.support.health_views import NOW_S, down, healthy, only, view
 
@@ -35,11 +35,6 @@ def test_a_healthy_cluster() -> None:
     ("member", "text", "command"),
     [
         (down(3), "n3 is down: connection refused.", "systemctl start raftkv"),
-        (
-            down(3, is_connected=True)._replace(error=OLDER_RELEASE, outage=Outage.OLDER_RELEASE),
-            f"n3 cannot be checked from here: {OLDER_RELEASE}.",
-            "",
-        ),
         (down(3)._replace(error="starting", outage=Outage.STARTING), "n3 does not serve yet: starting.", ""),
         (down(3, is_connected=True), "n3 is connected to its peers, but unreachable from here", ""),
         (

@@ -23,7 +23,7 @@ async function findOthers() {
     const isHttp = (url) => /^https?:\/\//.test(url); // members choose their own URLs
     state.others = members.filter((each) => each.id !== id).map((each) => ({
       name: each.name || each.id,
-      // An earlier release does not say where its console is.
+      // A peer that this member has never reached has not said where its console is.
       url: peers.find((peer) => peer.id === each.id)?.console_url ?? each.client_urls.filter(isHttp).map((url) => `${url}/console`)[0],
     })).filter((each) => isHttp(each.url));
   } catch { /* see above */ }

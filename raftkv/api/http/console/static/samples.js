@@ -34,7 +34,7 @@ export async function fetchSamples(member, now) {
     const request = { member_id: member.ID, after: String(age < 0 ? 0 : samples.newest) };
     response = await call("inspect/samples", request, AbortSignal.timeout(TIMEOUT_MS));
   } catch {
-    return false; // it has just stopped, or runs a release without samples
+    return false; // it has just stopped
   } finally {
     samples.isLoading = false;
   }
