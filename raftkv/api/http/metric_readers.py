@@ -462,8 +462,6 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_lists_waiting": lambda: budget.waiting,
         "raftkv_lists_refused_total": lambda: budget.rejected,
         "raftkv_lists_given_up_total": lambda: budget.aborted,
-        "raftkv_workers": lambda: 0,
-        "raftkv_worker_restarts_total": lambda: 0,
         "raftkv_connections": per_port(lambda stats: stats.connections_accepted - stats.connections_closed),
         "raftkv_tls_certificate_expiry_timestamp_seconds": lambda: _per_side(server, "not_after_s"),
         "raftkv_tls_certificate_lifetime_seconds": lambda: _per_side(server, "lifetime_s"),

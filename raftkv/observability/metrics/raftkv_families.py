@@ -170,8 +170,6 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_lists_waiting", "Large responses waiting for a share of the memory budget."),
     counter("raftkv_lists_refused_total", "Large responses rejected because too many were waiting."),
     counter("raftkv_lists_given_up_total", "Large responses aborted because their clients did not read them."),
-    gauge("raftkv_workers", "Always 0: --workers has no effect."),
-    counter("raftkv_worker_restarts_total", "Always 0: --workers has no effect."),
     gauge("raftkv_connections", "Open connections.", PORT),
     counter("raftkv_connections_accepted_total", "Connections accepted.", PORT),
     counter("raftkv_connections_refused_total", "Connections rejected because of the connection limit.", PORT),
