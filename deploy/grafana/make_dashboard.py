@@ -107,7 +107,7 @@ def _panels() -> Iterator[dict[str, Any]]:
 
 
 def _with_names(legend: str, query: str) -> tuple[str, str]:
-    """etcd and earlier releases export no names, so they keep their addresses and ids."""
+    """etcd exports no names, so its members keep their addresses and ids."""
     if "{{To}}" in legend:
         ids = f'label_replace(group by (instance, To) ({query}), "peer", "$1", "To", "(.*)")'
         query = f"({query}) * on (instance, To) group_left (peer) (raftkv_peer_info{{$S}} or on (instance, To) {ids})"

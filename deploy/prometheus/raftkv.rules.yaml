@@ -59,7 +59,7 @@ groups:
           instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
           - raftkv_history_bytes * raftkv_auto_compaction_on_quota / etcd_server_quota_backend_bytes
           or instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
-      # Earlier releases, and etcd, do not say whether they serve.
+      # etcd does not say whether it serves.
       - record: instance:up:and_serving
         expr: raftkv_serving{job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~".*(etcd|raftkv).*"}
       # The cluster's members whose metrics are missing.
@@ -594,8 +594,8 @@ groups:
       # Some certificates are issued for an hour or a day, so the limits in days count only late in a lifetime.
       - alert: RaftkvCertificateEnds
         expr: >-
-          raftkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
-          unless raftkv_tls_certificate_expiry_timestamp_seconds - time() >= 0.15 * raftkv_tls_certificate_lifetime_seconds
+          (raftkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400)
+          < 0.15 * raftkv_tls_certificate_lifetime_seconds
         labels: {severity: warning}
         annotations:
           summary: A certificate is due for renewal.
@@ -605,8 +605,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCertificateEnds
         expr: >-
-          raftkv_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
-          unless raftkv_tls_certificate_expiry_timestamp_seconds - time() >= 0.05 * raftkv_tls_certificate_lifetime_seconds
+          (raftkv_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400)
+          < 0.05 * raftkv_tls_certificate_lifetime_seconds
         labels: {severity: critical}
         annotations:
           summary: A certificate is about to expire.
@@ -614,8 +614,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCaEnds
         expr: >-
-          raftkv_tls_ca_expiry_timestamp_seconds - time() < 30 * 86400
-          unless raftkv_tls_ca_expiry_timestamp_seconds - time() >= 0.15 * raftkv_tls_ca_lifetime_seconds
+          (raftkv_tls_ca_expiry_timestamp_seconds - time() < 30 * 86400)
+          < 0.15 * raftkv_tls_ca_lifetime_seconds
         labels: {severity: warning}
         annotations:
           summary: A CA is due for renewal.
@@ -623,8 +623,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcaends
       - alert: RaftkvCaEnds
         expr: >-
-          raftkv_tls_ca_expiry_timestamp_seconds - time() < 2 * 86400
-          unless raftkv_tls_ca_expiry_timestamp_seconds - time() >= 0.05 * raftkv_tls_ca_lifetime_seconds
+          (raftkv_tls_ca_expiry_timestamp_seconds - time() < 2 * 86400)
+          < 0.05 * raftkv_tls_ca_lifetime_seconds
         labels: {severity: critical}
         annotations:
           summary: A CA is about to expire.

@@ -191,7 +191,7 @@ tests:
           - {labels: '{alertname="RaftkvBackupBehind"}', value: 1}
           - {labels: '{alertname="RaftkvBackupUnverified"}', value: 1}
 
-  - name: certificates by their lifetime and the time that is left; an earlier release reports no lifetime
+  - name: certificates by their lifetime and the time that is left
     interval: 1m
     input_series:
       - {series: 'raftkv_tls_certificate_expiry_timestamp_seconds{instance="15 days of 365"}', values: '1296000'}
@@ -202,7 +202,6 @@ tests:
       - {series: 'raftkv_tls_certificate_lifetime_seconds{instance="4 hours of 24"}', values: '86400'}
       - {series: 'raftkv_tls_certificate_expiry_timestamp_seconds{instance="1 hour of 24"}', values: '3600'}
       - {series: 'raftkv_tls_certificate_lifetime_seconds{instance="1 hour of 24"}', values: '86400'}
-      - {series: 'raftkv_tls_certificate_expiry_timestamp_seconds{instance="13 days"}', values: '1123200'}
     promql_expr_test:
       - expr: count by (instance, severity) (ALERTS{alertname="RaftkvCertificateEnds", alertstate="firing"})
         eval_time: 1m
@@ -210,4 +209,3 @@ tests:
           - {labels: '{instance="13 days of 365", severity="warning"}', value: 1}
           - {labels: '{instance="1 hour of 24", severity="warning"}', value: 1}
           - {labels: '{instance="1 hour of 24", severity="critical"}', value: 1}
-          - {labels: '{instance="13 days", severity="warning"}', value: 1}

@@ -62,7 +62,7 @@ def test_a_change_of_the_leader_is_marked(tmp_path: Path) -> None:
 
 
 def test_members_are_shown_by_name_or_else_by_address(tmp_path: Path) -> None:
-    """The member at b is etcd or an earlier release."""
+    """The member at b is etcd."""
     series = (
         'up{job="etcd", instance="a"}',
         'up{job="etcd", instance="b"}',

@@ -47,7 +47,7 @@ groups:
           instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota{job=~"RELEASE_JOBS"}
           - raftkv_history_bytes{job=~"RELEASE_JOBS"} * raftkv_auto_compaction_on_quota{job=~"RELEASE_JOBS"} / etcd_server_quota_backend_bytes{job=~"RELEASE_JOBS"}
           or instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota{job=~"RELEASE_JOBS"}
-      # Earlier releases, and etcd, do not say whether they serve.
+      # etcd does not say whether it serves.
       - record: instance:up:and_serving
         expr: raftkv_serving{job=~"RELEASE_JOBS", job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~"RELEASE_JOBS", job=~".*(etcd|raftkv).*"}
       # The cluster's members whose metrics are missing.
@@ -582,8 +582,8 @@ groups:
       # Some certificates are issued for an hour or a day, so the limits in days count only late in a lifetime.
       - alert: RaftkvCertificateEnds
         expr: >-
-          raftkv_tls_certificate_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 14 * 86400
-          unless raftkv_tls_certificate_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() >= 0.15 * raftkv_tls_certificate_lifetime_seconds{job=~"RELEASE_JOBS"}
+          (raftkv_tls_certificate_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 14 * 86400)
+          < 0.15 * raftkv_tls_certificate_lifetime_seconds{job=~"RELEASE_JOBS"}
         labels: {severity: warning}
         annotations:
           summary: A certificate is due for renewal.
@@ -593,8 +593,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCertificateEnds
         expr: >-
-          raftkv_tls_certificate_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 2 * 86400
-          unless raftkv_tls_certificate_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() >= 0.05 * raftkv_tls_certificate_lifetime_seconds{job=~"RELEASE_JOBS"}
+          (raftkv_tls_certificate_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 2 * 86400)
+          < 0.05 * raftkv_tls_certificate_lifetime_seconds{job=~"RELEASE_JOBS"}
         labels: {severity: critical}
         annotations:
           summary: A certificate is about to expire.
@@ -602,8 +602,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCaEnds
         expr: >-
-          raftkv_tls_ca_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 30 * 86400
-          unless raftkv_tls_ca_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() >= 0.15 * raftkv_tls_ca_lifetime_seconds{job=~"RELEASE_JOBS"}
+          (raftkv_tls_ca_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 30 * 86400)
+          < 0.15 * raftkv_tls_ca_lifetime_seconds{job=~"RELEASE_JOBS"}
         labels: {severity: warning}
         annotations:
           summary: A CA is due for renewal.
@@ -611,8 +611,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcaends
       - alert: RaftkvCaEnds
         expr: >-
-          raftkv_tls_ca_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 2 * 86400
-          unless raftkv_tls_ca_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() >= 0.05 * raftkv_tls_ca_lifetime_seconds{job=~"RELEASE_JOBS"}
+          (raftkv_tls_ca_expiry_timestamp_seconds{job=~"RELEASE_JOBS"} - time() < 2 * 86400)
+          < 0.05 * raftkv_tls_ca_lifetime_seconds{job=~"RELEASE_JOBS"}
         labels: {severity: critical}
         annotations:
           summary: A CA is about to expire.
