@@ -52,8 +52,8 @@ class Bundle(Generic[_Entry]):
         self._parse: Final = parse
         self._raw: bytes | None = None
         self._inode: int | None = None
-        self._is_complete = True
-        """The file was replaced by another, rather than written in place."""
+        self._was_replaced = True
+        """By another file, rather than written in place. So it cannot be half written."""
         self.on_disk: list[_Entry] = []
         """The entries at the last successful `read`."""
         self.entries: list[_Entry] = []
@@ -63,7 +63,7 @@ class Bundle(Generic[_Entry]):
 
     @property
     def in_force(self) -> tuple[_Entry, ...]:
-        return (*self.entries, *(() if self._is_complete else self.missing))
+        return (*self.entries, *(() if self._was_replaced else self.missing))
 
     def read(self, now: float) -> None:
         """Updates `on_disk`. Raises TlsFilesError, and then keeps all entries."""
@@ -79,7 +79,7 @@ class Bundle(Generic[_Entry]):
             raise
         inode = None if signature is None else signature[0]
         if raw != self._raw:
-            self._is_complete = self._inode is not None and inode != self._inode
+            self._was_replaced = self._inode is not None and inode != self._inode
         self._raw, self._inode, self.on_disk = raw, inode, entries
 
     def use(self, entries: list[_Entry], now: float) -> None:

@@ -14,8 +14,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from enum import IntEnum
-from functools import cache
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 from raftkv.rpc.tls.chains import UNREADABLE, Authorities, is_current, parse, parse_pem, trusted_issuer
@@ -47,15 +46,6 @@ class Waiting(NamedTuple):
     """The CAs that stay trusted for peers, whatever the CA file has."""
     cert_files: frozenset[str]
     """The certificates that stay as they are."""
-
-
-class _Standing(IntEnum):
-    """What the CAs make of a certificate."""
-
-    UNKNOWN = 0
-    SIGNED = 1
-    """A handshake fails, for example after an expiry. But open connections may rely on its CA."""
-    ACCEPTED = 2
 
 
 class Renewal:
@@ -91,37 +81,57 @@ def _validities(cas: _Cas, changes: Sequence[Change]) -> list[bool]:
     return [is_current(each, _OPENSSL_LAG) for each in certificates]
 
 
+class _Peers:
+    """Stands for peers that trust these CAs. Its methods raise TlsFilesError."""
+
+    def __init__(self, cas: _Cas) -> None:
+        self._cas: Final = cas
+        self.rejection: Final = cache(partial(_rejection, cas))
+
+    def accept(self, settings: TlsSettings, pair: OwnPair) -> bool:
+        return self.rejection(settings, pair) is None
+
+    def accept_only_old(self, change: Change) -> bool:
+        return not self.accept(change.settings, change.on_disk) and self.accept(change.settings, change.in_use)
+
+    def recognition(self, settings: TlsSettings, pair: OwnPair) -> tuple[bool, bool]:
+        """Whether they accept it, and whether a CA signed it: open connections may rely on that after an expiry."""
+        return (True, True) if self.accept(settings, pair) else (False, bool(_signers(self._cas, pair)))
+
+
 def _decide(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:
-    """Raises TlsFilesError."""
-    rejected = cache(_rejection)
+    """Raises TlsFilesError. The cases of each certificate:
 
-    def standing(cas: _Cas, change: Change, pair: OwnPair) -> _Standing:
-        if rejected(cas, change.settings, pair) is None:
-            return _Standing.ACCEPTED
-        return _Standing.SIGNED if _signers(cas, pair) else _Standing.UNKNOWN
-
-    def stays(cas: _Cas, change: Change) -> bool:
-        settings, in_use, on_disk = change
-        return rejected(cas, settings, on_disk) is not None and rejected(cas, settings, in_use) is None
-
-    def needs_old_cas(change: Change) -> bool:
-        pair = change.in_use if stays(cas_on_disk, change) else change.on_disk
-        after = standing(cas_on_disk, change, pair)
-        return after is not _Standing.ACCEPTED and after < standing(cas_in_use, change, change.in_use)
-
-    needy = list(filter(needs_old_cas, changes)) if cas_in_use != cas_on_disk else []
-    orphans = [each for each in changes if needy and rejected(cas_on_disk, each.settings, each.in_use) is not None]
-    own_cas = tuple(dict.fromkeys(ca for each in orphans for ca in _issuers(cas_in_use, each.settings, each.in_use)))
-    # While one certificate needs its old CA, the others stay with it: peers that have only one CA must accept all.
-    staying = [
-        each for each in changes if stays(own_cas + cas_on_disk, each) or (each in orphans and stays(own_cas, each))
+    the CAs on disk accept    the files in use    what stays
+    the new one                                   nothing
+    only the old one                              the old certificate
+    neither                   do better           its CA, and each old certificate that is better with that CA
+    neither                   do no better        nothing
+    """
+    before, after = _Peers(cas_in_use), _Peers(cas_on_disk)
+    staying = [each for each in changes if after.accept_only_old(each)]
+    stranded = [
+        each
+        for each in changes
+        if cas_in_use != cas_on_disk
+        and not (after.accept(each.settings, each.on_disk) or each in staying)
+        and after.recognition(each.settings, each.on_disk) < before.recognition(each.settings, each.in_use)
     ]
-    if not (needy or staying):
+    if not (stranded or staying):
         return None
-    settings, _, pair = (needy or staying)[0]
+    settings, _, pair = (stranded or staying)[0]
+    own_cas: _Cas = ()
+    if stranded:
+        orphans = [each for each in changes if not after.accept(each.settings, each.in_use)]
+        own_cas = tuple(dict.fromkeys(ca for each in orphans for ca in _issuers(cas_in_use, each)))
+        own, both = _Peers(own_cas), _Peers(own_cas + cas_on_disk)
+        # While one certificate needs its old CA, the others stay with it: peers that have only one CA must accept all.
+        staying = [
+            each for each in changes if both.accept_only_old(each) or (each in orphans and own.accept_only_old(each))
+        ]
     why = TlsFilesError(
         f"{settings.names.ca} {settings.ca_file} does not accept the member's own certificate, "
-        f"{settings.names.cert} {settings.cert_file}: {rejected(cas_on_disk, settings, pair)}",
+        f"{settings.names.cert} {settings.cert_file}: {after.rejection(settings, pair)}",
         "Install a valid certificate from a CA in that file, or add its CA to the file. "
         "Do not restart the member before that, unless its peers trust a CA that it does not",
     )
@@ -159,9 +169,10 @@ def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
             end.do_handshake()
 
 
-def _issuers(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> list[bytes]:
-    """The CAs that a certificate needs. A handshake with each decides if the signatures cannot be followed. Raises
-    TlsFilesError."""
+def _issuers(cas: _Cas, change: Change) -> list[bytes]:
+    """The CAs that the certificate in use needs. A handshake with each decides if the signatures cannot be followed.
+    Raises TlsFilesError."""
+    settings, pair, _ = change
     return _signers(cas, pair) or [each for each in cas if _rejection((each,), settings, pair) is None]
 
 
