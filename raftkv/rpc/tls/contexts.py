@@ -45,53 +45,9 @@ _MakeContext = Callable[[TlsSettings], ssl.SSLContext]
 
 
 class Tls:
-    """The TLS files in use. The metrics read its properties."""
+    """The files and the context of one server or client. Its `_Group` reloads them."""
 
     def __init__(self, settings: TlsSettings, make_context: _MakeContext, beside: Tls | None) -> None:
-        self.settings: Final = settings
-        self._side: Final = _Side(settings, make_context)
-        self._group: Final[_Group] = _Group() if beside is None else beside._group  # noqa: SLF001
-        self._group.sides.append(self._side)
-
-    @property
-    def loaded(self) -> Loaded:
-        """The files in use, without checking for changes."""
-        return self._side.loaded
-
-    @property
-    def problem(self) -> str:
-        """Why the files on disk are not the ones in use, as of the last call of `current`. Empty if they are."""
-        return self._side.problem
-
-    @property
-    def reloads(self) -> int:
-        return self._side.reloads
-
-    @property
-    def reload_failures(self) -> int:
-        """Changes of the files that could not be used."""
-        return self._side.reload_failures
-
-    def current(self) -> Loaded:
-        """The files in use, reloaded if they have changed. Costs one `stat` per file."""
-        self._group.refresh()
-        return self._side.loaded
-
-
-def server_tls(settings: TlsSettings, beside: Tls | None = None) -> Tls:
-    """`beside`: another side of the same member. They are reloaded together. Raises TlsFilesError."""
-    return Tls(settings, server_context, beside)
-
-
-def client_tls(settings: TlsSettings, beside: Tls | None = None) -> Tls:
-    """Like `server_tls`."""
-    return Tls(settings, client_context, beside)
-
-
-class _Side:
-    """The files and the context of one server or client."""
-
-    def __init__(self, settings: TlsSettings, make_context: _MakeContext) -> None:
         self.settings: Final = settings
         self._make_context: Final = make_context
         # Taken before the files are read, so that a change during reading is noticed at the next check.
@@ -112,8 +68,19 @@ class _Side:
         self.failures: list[TlsFilesError] = []
         """Of the last reload."""
         self.problem = ""
+        """Why the files on disk are not the ones in use, as of the last call of `current`. Empty if they are."""
         self.reloads = 0
         self.reload_failures = 0
+        """Changes of the files that could not be used."""
+        self._group: Final[_Group] = _Group() if beside is None else beside._group  # noqa: SLF001
+        self._group.sides.append(self)
+
+    def current(self) -> Loaded:
+        """The files in use, reloaded if they have changed. Costs one `stat` per file, unlike `loaded`."""
+        self._group.refresh()
+        return self.loaded
+
+    # --- called by the group
 
     @property
     def is_full(self) -> bool:
@@ -189,13 +156,23 @@ class _Side:
             self.failures.append(failure)
 
 
+def server_tls(settings: TlsSettings, beside: Tls | None = None) -> Tls:
+    """`beside`: another side of the same member. They are reloaded together. Raises TlsFilesError."""
+    return Tls(settings, server_context, beside)
+
+
+def client_tls(settings: TlsSettings, beside: Tls | None = None) -> Tls:
+    """Like `server_tls`."""
+    return Tls(settings, client_context, beside)
+
+
 class _Group:
     """The servers and clients of a member. They are reloaded together, because they may share a certificate."""
 
     def __init__(self) -> None:
         self._lock: Final = threading.Lock()
         """grpcio and the blocking client call `refresh` from their threads."""
-        self.sides: Final[list[_Side]] = []
+        self.sides: Final[list[Tls]] = []
         self._renewal: Final = Renewal()
         self._reload_at_s = math.inf
 
@@ -240,7 +217,7 @@ class _Group:
         return self._renewal.must_wait(tuple(cas.entries), tuple(cas.on_disk), changes)
 
 
-def _failures_of(sides: Iterable[_Side]) -> dict[str, str]:
+def _failures_of(sides: Iterable[Tls]) -> dict[str, str]:
     """The hint for each text."""
     return {failure.text: failure.hint for each in sides for failure in each.failures}
 
