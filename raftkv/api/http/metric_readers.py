@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from raftkv.api.listeners import Serving
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.rpc.stats import MethodStats, Stats
+    from raftkv.rpc.tls.contexts import Tls
     from raftkv.server import Node
     from raftkv.server.transport import Link
     from raftkv.server.transport.transfers import Transfers
@@ -91,6 +92,7 @@ def readers(
         **_prefix_quotas(node),
         **_calls(server.stats, served_rows(node.config), timed=node.config.metrics == "extensive"),
         **_own(node, server),
+        **_tls(server),
         **_registry(node, registry),
         "raftkv_rate_limited_requests_total": lambda: [
             ((limit,), count) for limit, count in node.counters.rate_limited.items()
@@ -463,28 +465,32 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_lists_refused_total": lambda: budget.rejected,
         "raftkv_lists_given_up_total": lambda: budget.aborted,
         "raftkv_connections": per_port(lambda stats: stats.connections_accepted - stats.connections_closed),
-        "raftkv_tls_certificate_expiry_timestamp_seconds": lambda: _per_side(server, "not_after_s"),
-        "raftkv_tls_certificate_lifetime_seconds": lambda: _per_side(server, "lifetime_s"),
-        "raftkv_tls_ca_expiry_timestamp_seconds": lambda: _per_side(server, "ca_not_after_s"),
-        "raftkv_tls_ca_lifetime_seconds": lambda: _per_side(server, "ca_lifetime_s"),
-        "raftkv_tls_crl_expiry_timestamp_seconds": lambda: _per_side(server, "crl_next_update_s"),
-        "raftkv_tls_files_unusable": lambda: [
-            ((side,), int(bool(tls.problem))) for side, tls in server.tls_sides().items()
-        ],
-        "raftkv_tls_reloads_total": lambda: [((side,), tls.reloads) for side, tls in server.tls_sides().items()],
-        "raftkv_tls_reload_failures_total": lambda: [
-            ((side,), tls.reload_failures) for side, tls in server.tls_sides().items()
-        ],
     }
     for name, attribute in _PORT_COUNTERS.items():
         found[name] = per_port(attrgetter(attribute))
     return found
 
 
-def _per_side(server: Serving, field: str) -> Series:
-    """`field`: an attribute of `Loaded`."""
-    sides = ((side, getattr(tls.loaded, field)) for side, tls in server.tls_sides().items())
-    return [((side,), seconds) for side, seconds in sides if seconds is not None]
+def _tls(server: Serving) -> dict[str, Reader]:
+    def per_side(value: Callable[[Tls], float | None]) -> Reader:
+        return lambda: [
+            ((side,), found) for side, tls in server.tls_sides().items() if (found := value(tls)) is not None
+        ]
+
+    return {
+        "raftkv_tls_certificate_expiry_timestamp_seconds": per_side(
+            lambda tls: tls.loaded.expiry and tls.loaded.expiry.time_s
+        ),
+        "raftkv_tls_certificate_lifetime_seconds": per_side(
+            lambda tls: tls.loaded.expiry and tls.loaded.expiry.lifetime_s
+        ),
+        "raftkv_tls_ca_expiry_timestamp_seconds": per_side(lambda tls: (ca := tls.loaded.ca_expiry) and ca.time_s),
+        "raftkv_tls_ca_lifetime_seconds": per_side(lambda tls: (ca := tls.loaded.ca_expiry) and ca.lifetime_s),
+        "raftkv_tls_crl_expiry_timestamp_seconds": per_side(attrgetter("loaded.crl_next_update_s")),
+        "raftkv_tls_files_unusable": per_side(lambda tls: int(bool(tls.problem))),
+        "raftkv_tls_reloads_total": per_side(attrgetter("reloads")),
+        "raftkv_tls_reload_failures_total": per_side(attrgetter("reload_failures")),
+    }
 
 
 def _registry(node: Node, counts: RegistryCounts) -> dict[str, Reader]:

@@ -22,7 +22,7 @@ from cryptography.x509 import Certificate
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID
 
 # `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
-warnings.filterwarnings("ignore", module=__name__)
+warnings.filterwarnings("ignore", module=r"raftkv\.rpc\.tls\.(chains|checks|expiry|revocation)")
 
 UNREADABLE: Final = (
     ValueError,

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 import sys
-import warnings
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -21,9 +20,6 @@ from raftkv.rpc.tls.chains import MAX_CHAIN, UNREADABLE, Authorities, parse, tru
 from raftkv.rpc.tls.contexts import Loaded, TlsSettings
 from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
 from raftkv.rpc.tls.names import common_name_in
-
-# `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
-warnings.filterwarnings("ignore", module=__name__)
 
 Rejection = str | None | Awaitable[str | None]
 """Why the connection is rejected, or None if it is accepted. An Awaitable if the result needs a DNS lookup."""

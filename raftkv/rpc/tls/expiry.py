@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
@@ -13,9 +12,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from raftkv.observability.health.thresholds import CA_DAYS, is_due
 from raftkv.observability.health.view import Expiry
 from raftkv.rpc.tls.chains import UNREADABLE, is_current, parse, parse_pem, signed
-
-# `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
-warnings.filterwarnings("ignore", module=__name__)
 
 
 def expiry_of(certificate: x509.Certificate) -> Expiry:

@@ -46,25 +46,9 @@ class Loaded(NamedTuple):
     list, or if it does not say."""
 
     @property
-    def not_after_s(self) -> float | None:
-        """Unix time at which our own certificate expires."""
-        return None if self.expiry is None else self.expiry.time_s
-
-    @property
-    def lifetime_s(self) -> float | None:
-        return None if self.expiry is None else self.expiry.lifetime_s
-
-    @property
-    def ca_not_after_s(self) -> float | None:
-        """Unix time at which the CA expires that must be renewed first."""
-        ca = most_urgent(self.ca_expiries)
-        return None if ca is None else ca.time_s
-
-    @property
-    def ca_lifetime_s(self) -> float | None:
-        """Of the same CA as `ca_not_after_s`."""
-        ca = most_urgent(self.ca_expiries)
-        return None if ca is None else ca.lifetime_s
+    def ca_expiry(self) -> Expiry | None:
+        """Of the CA that must be renewed first."""
+        return most_urgent(self.ca_expiries)
 
 
 def load(

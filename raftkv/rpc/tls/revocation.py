@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -10,9 +9,6 @@ from cryptography import x509
 
 from raftkv.rpc.tls.bundles import lists_in
 from raftkv.rpc.tls.chains import UNREADABLE
-
-# `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
-warnings.filterwarnings("ignore", module=__name__)
 
 MIN_RANDOM_SERIAL: Final = 1 << 48
 """Smaller serial numbers may come from a counter, so several CAs may have used them."""

@@ -470,10 +470,10 @@ async def test_a_change_is_noticed_without_a_handshake(authority: Authority, ser
 
 def test_the_expiry_of_the_certificate_is_known(authority: Authority, server_pair: Pair) -> None:
     tls = server_tls(settings(authority, server_pair))
-    assert tls.loaded.not_after_s is not None
-    left_s = tls.loaded.not_after_s - datetime.datetime.now(datetime.UTC).timestamp()
+    assert tls.loaded.expiry is not None
+    left_s = tls.loaded.expiry.time_s - datetime.datetime.now(datetime.UTC).timestamp()
     assert 86_000 < left_s <= 86_400
-    assert client_tls(TlsSettings(ca_file=str(authority.ca))).loaded.not_after_s is None
+    assert client_tls(TlsSettings(ca_file=str(authority.ca))).loaded.expiry is None
 
 
 def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(
@@ -484,15 +484,15 @@ def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(
     ca = x509.load_pem_x509_certificate(authority.ca.read_bytes())
     list_ = x509.load_pem_x509_crl(authority.crl.read_bytes())
     assert list_.next_update_utc is not None
-    assert tls.loaded.ca_not_after_s == ca.not_valid_after_utc.timestamp()
+    assert tls.loaded.ca_expiry.time_s == ca.not_valid_after_utc.timestamp()
     assert tls.loaded.crl_next_update_s == list_.next_update_utc.timestamp()
     later = Authority(tmp_path / "later")
     bundle = tmp_path / "bundle.pem"
     write(bundle, later.ca.read_bytes() + authority.ca.read_bytes())
     tls = server_tls(settings(authority, server_pair, ca_file=str(bundle)))
-    assert tls.loaded.ca_not_after_s == ca.not_valid_after_utc.timestamp()
+    assert tls.loaded.ca_expiry.time_s == ca.not_valid_after_utc.timestamp()
     assert tls.loaded.crl_next_update_s is None
-    assert client_tls(TlsSettings(skips_verification=True)).loaded.ca_not_after_s is None
+    assert client_tls(TlsSettings(skips_verification=True)).loaded.ca_expiry is None
 
 
 @pytest.mark.parametrize(
@@ -518,7 +518,7 @@ def test_the_ca_that_expires_next_is_one_that_matters(
     leaf.save(pair.cert, pair.key)
     write(pair.cert, leaf.cert_pem + (issuer.cert_pem if intermediate_days else b""))
     write(authority.ca, own.cert_pem + second.cert_pem)
-    expiry_s = server_tls(settings(authority, pair)).loaded.ca_not_after_s
+    expiry_s = server_tls(settings(authority, pair)).loaded.ca_expiry.time_s
     assert round((expiry_s - datetime.datetime.now(datetime.UTC).timestamp()) / 86400) == days
 
 
@@ -530,15 +530,15 @@ def test_a_superseded_ca_counts_only_while_our_chain_uses_it(authority: Authorit
     for issuer in (old, new):
         issue(issuer, "server", ["localhost"], day, backdate=day).save(pair.cert, pair.key)
         loaded = server_tls(settings(authority, pair)).loaded
-        assert loaded.ca_not_after_s == issuer.cert.not_valid_after_utc.timestamp()
-        assert (loaded.lifetime_s, loaded.ca_lifetime_s) == (2 * 86400, 90 * 86400)
+        assert loaded.ca_expiry.time_s == issuer.cert.not_valid_after_utc.timestamp()
+        assert (loaded.expiry.lifetime_s, loaded.ca_expiry.lifetime_s) == (2 * 86400, 90 * 86400)
     of_clients = create_ca("clients", 2 * day, backdate=88 * day)
     write(authority.ca, of_clients.cert_pem + new.cert_pem)
     loaded = server_tls(settings(authority, pair)).loaded
-    assert loaded.ca_not_after_s == of_clients.cert.not_valid_after_utc.timestamp(), "another name is no successor"
+    assert loaded.ca_expiry.time_s == of_clients.cert.not_valid_after_utc.timestamp(), "another name is no successor"
     write(authority.ca, old.cert_pem + new.cert_pem)
     loaded = server_tls(settings(authority, authority.server())).loaded
-    assert loaded.ca_not_after_s == old.cert.not_valid_after_utc.timestamp(), "the clients may not have moved on"
+    assert loaded.ca_expiry.time_s == old.cert.not_valid_after_utc.timestamp(), "the clients may not have moved on"
 
 
 @pytest.mark.parametrize(("root_days", "intermediate_days", "lifetime_days"), [(20, 1, 3020), (40, 1, 2), (20, -1, 1)])
@@ -552,7 +552,7 @@ def test_a_short_lived_intermediate_ca_does_not_hide_its_root(
     leaf.save(pair.cert, pair.key)
     write(pair.cert, leaf.cert_pem + intermediate.cert_pem)
     write(authority.ca, root.cert_pem)
-    assert server_tls(settings(authority, pair)).loaded.ca_lifetime_s == lifetime_days * 86400
+    assert server_tls(settings(authority, pair)).loaded.ca_expiry.lifetime_s == lifetime_days * 86400
 
 
 def test_a_problem_lasts_as_long_as_its_cause(authority: Authority, server_pair: Pair, tls_clock: Any) -> None:
