@@ -24,8 +24,8 @@ from raftkv.api.errors import (
     status_of,
 )
 from raftkv.api.identity import NAMELESS
-from raftkv.api.leader_watch import Member
 from raftkv.api.methods import Access, MethodRow, OnLearner, OnStall, method_rows
+from raftkv.api.open_streams import OpenStreams, wants_leader
 from raftkv.api.readers import GuardedCall
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
@@ -33,7 +33,7 @@ from raftkv.state.auth import AuthError, AuthStore, Identity
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, Handler, Handlers
+    from raftkv.api.context import ApiContext, Handler, Handlers, Member
     from raftkv.api.methods import Check
     from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.codes import Code
@@ -65,6 +65,7 @@ class Admission:
         """The methods that are rejected now: see `Allowed.streams`."""
         self.report_if_corrupt: Callable[[Exception], bool] = _never
         """Gets what a handler raises: see `Lifecycle.report_if_corrupt`."""
+        self.streams: Final = OpenStreams(member)
         self.rows: Final = method_rows(max_txn_ops)
         handlers = {name: handler for service in services for name, handler in service.items()}
         assert handlers.keys() <= self.rows.keys(), "every method has a row"
@@ -89,6 +90,8 @@ class Admission:
         }
 
     def _admitted(self, name: str, row: MethodRow, handler: Any, limiter: RateLimiter | None) -> Method:
+        if row.is_endless:
+            handler = partial(self.streams.open, row, handler)
         if row.on_stall is not OnStall.SERVED:
             handler = self._unless_stalled(row, handler)
         if limiter is not None:
@@ -127,7 +130,7 @@ class Admission:
             if self.why_closed and not is_probe:
                 reject(call, not_executed(self.why_closed))
                 return
-            if not member.leader_id and needs_leader and _wants_leader(call):
+            if not member.leader_id and needs_leader and wants_leader(call):
                 reject(call, NO_LEADER)
                 return
             if auth.enabled and needs_identity:
@@ -162,7 +165,7 @@ class Admission:
             if self.why_closed and not row.is_probe:
                 reject(call, not_executed(self.why_closed))
                 return RejectedStream()
-            if row.wants_leader and not self._member.leader_id and _wants_leader(call):
+            if row.wants_leader and not self._member.leader_id and wants_leader(call):
                 reject(call, NO_LEADER)
                 return RejectedStream()
             if not opens_with_request:
@@ -248,10 +251,6 @@ def _checked(check: Check, handler: Handler) -> Handler:
 
 def _is_administrative(row: MethodRow) -> bool:
     return row.access is Access.ROOT or row.request.__name__.startswith("Auth")
-
-
-def _wants_leader(call: Call) -> bool:
-    return call.metadata("hasleader") == "true"
 
 
 def _validation_error(row: MethodRow, message: bytes) -> Status | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 from raftkv.api import errors
 from raftkv.api.errors import reject, status_of
@@ -23,7 +23,6 @@ from raftkv.state.auth import NO_IDENTITY, ROOT, AuthError, Identity
 
 if TYPE_CHECKING:
     from raftkv.api.identity import Identifier
-    from raftkv.api.leader_watch import Member
     from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, StreamHandler
     from raftkv.scheduler import Scheduler
@@ -54,6 +53,17 @@ REQUEST_HEADER_BYTES: Final = 18
 that the same requests fit."""
 _REQUEST_ID_BYTES: Final = 11
 """The part of that overhead which is a nested message. It also holds the user's name."""
+
+
+class Member(Protocol):
+    """This member's role in the cluster."""
+
+    @property
+    def leader_id(self) -> int:
+        """0 while no leader is known."""
+
+    @property
+    def is_learner(self) -> bool: ...
 
 
 class ApiContext:

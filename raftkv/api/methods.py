@@ -87,6 +87,8 @@ class MethodRow(NamedTuple):
     """Each request counts against the caller's rate limit."""
     is_probe: bool = False
     """It is served even while the member takes no clients."""
+    is_endless: bool = False
+    """A stream that stays open until one side ends it: see `open_streams`."""
 
 
 def served_rows(config: Config) -> Mapping[str, MethodRow]:
@@ -105,12 +107,16 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         """Also served by a partitioned member or a learner."""
         return MethodRow(unary, request, read, access, on_learner=OnLearner.SERVED, wants_leader=False)
 
+    def export_row(request: type[Message]) -> MethodRow:
+        return MethodRow(server_stream, request, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED)
+
     def health_row(kind: MethodKind, request: type[Message]) -> MethodRow:
-        return MethodRow(kind, request, read, none, is_charged=False, is_probe=True)
+        return MethodRow(kind, request, read, none, is_charged=False, is_probe=True, is_endless=kind is not unary)
 
     unary, server_stream, bidi = MethodKind.UNARY, MethodKind.SERVER_STREAM, MethodKind.BIDI
     read, write = False, True
     none, name, user, root = Access.NONE, Access.NAME, Access.USER, Access.ROOT
+    reflection_row = MethodRow(bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False, is_endless=True)
     return {
         "etcdserverpb.KV/Range": MethodRow(
             unary,
@@ -129,12 +135,17 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "etcdserverpb.KV/Compact": MethodRow(unary, rpc_pb2.CompactionRequest, write, root),
         # It charges each new watcher itself, and delays those over the limit.
         "etcdserverpb.Watch/Watch": MethodRow(
-            bidi, rpc_pb2.WatchRequest, read, on_stall=OnStall.REJECTED, is_charged=False
+            bidi, rpc_pb2.WatchRequest, read, on_stall=OnStall.REJECTED, is_charged=False, is_endless=True
         ),
         "etcdserverpb.Lease/LeaseGrant": MethodRow(unary, rpc_pb2.LeaseGrantRequest, write, name),
         "etcdserverpb.Lease/LeaseRevoke": MethodRow(unary, rpc_pb2.LeaseRevokeRequest, write),
         "etcdserverpb.Lease/LeaseKeepAlive": MethodRow(
-            bidi, rpc_pb2.LeaseKeepAliveRequest, read, on_stall=OnStall.IF_ONLY_MEMBER, is_charged=False
+            bidi,
+            rpc_pb2.LeaseKeepAliveRequest,
+            read,
+            on_stall=OnStall.IF_ONLY_MEMBER,
+            is_charged=False,
+            is_endless=True,
         ),
         "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, read, name),
         "etcdserverpb.Lease/LeaseLeases": MethodRow(unary, rpc_pb2.LeaseLeasesRequest, read),
@@ -152,14 +163,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "etcdserverpb.Maintenance/Defragment": MethodRow(unary, rpc_pb2.DefragmentRequest, write, root),
         "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root),
         "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root),
-        "etcdserverpb.Maintenance/Snapshot": MethodRow(
-            server_stream,
-            rpc_pb2.SnapshotRequest,
-            read,
-            root,
-            on_learner=OnLearner.SERVED,
-            on_stall=OnStall.REJECTED,
-        ),
+        "etcdserverpb.Maintenance/Snapshot": export_row(rpc_pb2.SnapshotRequest),
         "etcdserverpb.Maintenance/MoveLeader": MethodRow(unary, rpc_pb2.MoveLeaderRequest, write, root),
         "etcdserverpb.Maintenance/Downgrade": MethodRow(unary, rpc_pb2.DowngradeRequest, write, root),
         "etcdserverpb.Auth/Authenticate": MethodRow(unary, rpc_pb2.AuthenticateRequest, read, none),
@@ -189,7 +193,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "v3electionpb.Election/Proclaim": MethodRow(unary, election_pb2.ProclaimRequest, write, check=check_leader_key),
         "v3electionpb.Election/Leader": MethodRow(unary, election_pb2.LeaderRequest, read),
         "v3electionpb.Election/Observe": MethodRow(
-            server_stream, election_pb2.LeaderRequest, read, on_stall=OnStall.REJECTED
+            server_stream, election_pb2.LeaderRequest, read, on_stall=OnStall.REJECTED, is_endless=True
         ),
         "v3electionpb.Election/Resign": MethodRow(unary, election_pb2.ResignRequest, write, check=check_leader_key),
         "raftkvpb.History/RevisionAt": MethodRow(unary, history_pb2.RevisionAtRequest, read, user),
@@ -211,16 +215,10 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Inspect/Find": inspect_row(inspect_pb2.FindRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Changes": inspect_row(inspect_pb2.ChangesRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Value": inspect_row(inspect_pb2.ValueRequest, Access.IDENTITY),
-        "raftkvpb.Backup/Entries": MethodRow(
-            server_stream, backup_pb2.EntriesRequest, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED
-        ),
+        "raftkvpb.Backup/Entries": export_row(backup_pb2.EntriesRequest)._replace(is_endless=True),
         "grpc.health.v1.Health/Check": health_row(unary, health_pb2.HealthCheckRequest),
         "grpc.health.v1.Health/List": health_row(unary, health_pb2.HealthListRequest),
         "grpc.health.v1.Health/Watch": health_row(server_stream, health_pb2.HealthCheckRequest),
-        "grpc.reflection.v1.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
-        ),
-        "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
-        ),
+        "grpc.reflection.v1.ServerReflection/ServerReflectionInfo": reflection_row,
+        "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": reflection_row,
     }

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from raftkv.api.admission import Admission
 from raftkv.api.concurrency.election import Election
@@ -34,7 +34,6 @@ from raftkv.api.grpc.status import Status
 from raftkv.api.grpc.watch import WatchService
 from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
-from raftkv.api.leader_watch import LeaderWatch
 from raftkv.api.methods import OnStall
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.api.write_window import WriteWindows
@@ -53,12 +52,6 @@ if TYPE_CHECKING:
     from raftkv.server.callbacks import Linearizable
 
 
-class _Streaming(Protocol):
-    """A service with streams that end only when the member stops."""
-
-    def end_streams(self) -> None: ...
-
-
 class Services:
     def __init__(
         self,
@@ -75,7 +68,6 @@ class Services:
         reads = ReadParts(
             node.store, node.backend, linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
         )
-        leader_watch = LeaderWatch(node, config.election_timeout_ms / 1000)
         limiter = None
         if config.rate_limit or any(config.rate_limit_overrides.values()):
             limiter = RateLimiter(config.rate_limit, config.rate_limit_overrides, node.now, node.counters.rate_limited)
@@ -84,7 +76,6 @@ class Services:
             context,
             node.hub,
             node.wake_watchers,
-            leader_watch,
             node.progress_interval_s,
             config.max_recv_bytes,
             limiter,
@@ -97,16 +88,15 @@ class Services:
             node.quota,
             node.leader_calls,
             node.scheduler,
-            leader_watch,
             node.new_lease_id,
             node.now,
             node.min_lease_ttl_s,
             config.max_waiting_requests,
         )
-        health = Health()
+        health = Health(context)
         local = LocalClient()
         claims = Claims(local, node.hub, node.wake_watchers, node.loop)
-        election = Election(context, claims, leader_watch)
+        election = Election(context, claims)
         backup = Backup(
             context,
             node.log,
@@ -118,7 +108,7 @@ class Services:
             node.linearizable,
             node.now,
         )
-        for each in (leader_watch, watch, backup):
+        for each in (watch, backup):
             node.on_tick(each.on_tick)
         status = Status(
             context,
@@ -152,23 +142,20 @@ class Services:
         ]
         self._recorder = recorder
         self._tracer = tracer
-        self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:
             # Imported lazily, because few members need it.
             from raftkv.api.grpc.reflection import Reflection
 
             names = dict.fromkeys(method.partition("/")[0] for handlers in services for method in handlers)
-            reflection = Reflection(context, names)
-            services.append(reflection.handlers())
-            self._streaming.append(reflection)
+            services.append(Reflection(context, names).handlers())
         self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
+        node.on_tick(partial(self._admission.streams.on_tick, config.election_timeout_ms / 1000))
         inner = self._admission.for_inner_calls
         local.bind(inner if tracer is None else tracer.traced(inner, is_inner=True))
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         peer_methods = self.peer_service.methods  # they read the store too
         peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
-        self._node, self._health, self._lease, self._claims = node, health, lease, claims
-        self._waiting_for_changes = (watch, claims, election, backup)
+        self._node, self._health, self._claims = node, health, claims
         node.conditions.changed.subscribe(self._on_conditions_changed)
 
     def _on_conditions_changed(self, allowed: Allowed) -> None:
@@ -185,10 +172,8 @@ class Services:
         # Not `Condition.STALLED`, which is set only after the OUT_OF_ROTATION that a stall causes.
         cannot_apply = DISK_STALLED if self._node.disk_stall.reason else OUT_OF_ROTATION
         status = cannot_apply if allowed.data else STOPPED
-        if OnStall.IF_ONLY_MEMBER in admission.stalled:
-            self._lease.end_streams(status)
-        for each in self._waiting_for_changes:
-            each.end_streams(status)
+        admission.streams.end(status, admission.stalled)
+        self._claims.end_streams(status)
 
     def _stalled_methods(self, allowed: Allowed) -> tuple[OnStall, ...]:
         if allowed.streams:
@@ -207,8 +192,8 @@ class Services:
 
     def end_streams(self) -> None:
         """Close all streams, so that their clients reconnect to another member."""
-        for each in self._streaming:
-            each.end_streams()
+        self._admission.streams.end(STOPPED)
+        self._claims.end_streams()
 
 
 def _may_wait(node: Node, size_bytes: int) -> bool:

@@ -18,7 +18,6 @@ from raftkv.pb import election_pb2, kv_pb2, rpc_pb2
 if TYPE_CHECKING:
     from raftkv.api.concurrency.lock_queue import Claims, Ownership
     from raftkv.api.context import ApiContext, Handlers
-    from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
     from raftkv.state.mvcc.watch import EventBatch, Watcher
@@ -28,12 +27,10 @@ _Op: Final = rpc_pb2.RequestOp
 
 
 class Election:
-    def __init__(self, context: ApiContext, claims: Claims, leader_watch: LeaderWatch) -> None:
+    def __init__(self, context: ApiContext, claims: Claims) -> None:
         self._context = context
         self._claims = claims
         self._local = claims.local
-        self._leader_watch = leader_watch
-        self._observers: dict[Observer, None] = {}
 
     def handlers(self) -> Handlers:
         return {
@@ -96,21 +93,8 @@ class Election:
         unchanged = if_unchanged(request.leader.key, request.leader.rev, delete)
         self._local.txn(call, unchanged, or_reject(call, on_deleted))
 
-    # --- streams ------------------------------------------------------------------------------------------------------
-
     def observe(self, call: Call) -> Observer:
-        observer = Observer(self._context, self._claims, call, self._on_closed)
-        self._observers[observer] = None
-        self._leader_watch.enter(call, observer)
-        return observer
-
-    def _on_closed(self, observer: Observer) -> None:
-        self._observers.pop(observer, None)
-        self._leader_watch.leave(observer)
-
-    def end_streams(self, status: errors.Status = errors.STOPPED) -> None:
-        for observer in list(self._observers):
-            observer.end(status)
+        return Observer(self._context, self._claims, call)
 
 
 def check_leader_key(request: election_pb2.ProclaimRequest | election_pb2.ResignRequest) -> Status | None:
@@ -138,15 +122,13 @@ class Observer:
         "_name",
         "_sent",
         "_switching",
-        "_unregister",
     )
 
-    def __init__(self, context: ApiContext, claims: Claims, call: Call, unregister: Callable[[Observer], None]) -> None:
+    def __init__(self, context: ApiContext, claims: Claims, call: Call) -> None:
         self._context = context
         self._claims = claims
         self._hub = claims.hub
         self._call = GuardedCall(context.readers, call)
-        self._unregister = unregister
         self._name = b""
         self._followed = b""
         """The leader's key. Empty while there is no leader."""
@@ -166,7 +148,7 @@ class Observer:
     def _on_first_read(self, response: rpc_pb2.RangeResponse | Status) -> None:
         """Start to observe. After that only the user's permissions count, not the token."""
         if isinstance(response, Status):
-            self.end(response)
+            reject(self._call, response)
             return
 
         def observe(_argument: None) -> None:
@@ -200,7 +182,7 @@ class Observer:
             self._switch(self._read)
             return
         if isinstance(response, Status):
-            self.end(response)
+            reject(self._call, response)
             return
         revision = response.header.revision
         if not response.kvs:
@@ -281,11 +263,7 @@ class Observer:
         self._hub.sink_ready(self)
         self._claims.wake_hub()
 
-    def end(self, status: Status) -> None:
-        reject(self._call, status)
-
     def on_closed(self) -> None:
         self._closed = True
         self._call.on_closed()
-        self._unregister(self)
         self._hub.sink_closed(self)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, STOPPED, Status, reject, status_of
+from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, reject, status_of
 from raftkv.api.long_call import run_for
 from raftkv.pb import backup_pb2
 from raftkv.raft import Compacted, Unavailable
@@ -67,10 +67,6 @@ class Backup:
     def on_tick(self, now_s: float) -> None:
         for stream in list(self.streams):
             stream.on_tick(now_s)
-
-    def end_streams(self, status: Status = STOPPED) -> None:
-        for stream in list(self.streams):
-            reject(stream.call, status)
 
 
 class EntryStream:

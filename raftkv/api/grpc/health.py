@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.api.errors import STOPPED, Status, reject
 from raftkv.pb import health_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.context import Handlers
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
 
 _Status = health_pb2.HealthCheckResponse
 
 
 class Health:
-    def __init__(self) -> None:
-        self._streams: dict[HealthWatch, None] = {}
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+        self.followers: dict[Call, None] = {}
+        """The streams that get each change of the status."""
         self.status = _Status.SERVING
 
     def set_serving(self, *, is_serving: bool) -> None:
         status = _Status.SERVING if is_serving else _Status.NOT_SERVING
         if status != self.status:
             self.status = status
-            for stream in list(self._streams):
-                stream.on_changed()
+            for call in list(self.followers):
+                call.send(_Status(status=status).SerializeToString())
 
     def handlers(self) -> Handlers:
         return {
@@ -36,13 +36,7 @@ class Health:
         }
 
     def watch(self, call: Call) -> HealthWatch:
-        stream = HealthWatch(self, call, self._streams.pop)
-        self._streams[stream] = None
-        return stream
-
-    def end_streams(self) -> None:
-        for stream in list(self._streams):
-            stream.end(STOPPED)
+        return HealthWatch(self._context, self, call)
 
     def check(self, call: Call, request: health_pb2.HealthCheckRequest, _message: bytes) -> None:
         if request.service:
@@ -59,32 +53,23 @@ class Health:
 class HealthWatch:
     """Sends the status, and then each change of it."""
 
-    def __init__(self, health: Health, call: Call, unregister: Callable[[HealthWatch, None], object]) -> None:
+    def __init__(self, context: ApiContext, health: Health, call: Call) -> None:
+        self._context = context
         self._health = health
-        self._is_following = False
         self._call = call
-        self._unregister = unregister
-
-    def end(self, status: Status) -> None:
-        reject(self._call, status)
 
     def on_message(self, message: bytes) -> None:
-        try:
-            request = health_pb2.HealthCheckRequest.FromString(message)
-        except Exception as error:
-            self._call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
+        request = self._context.parse(self._call, health_pb2.HealthCheckRequest.FromString, message)
+        if request is None:
             return
-        self._is_following = not request.service
-        status = self._health.status if self._is_following else _Status.SERVICE_UNKNOWN
+        if not request.service:
+            self._health.followers[self._call] = None
+        status = _Status.SERVICE_UNKNOWN if request.service else self._health.status
         self._call.send(_Status(status=status).SerializeToString())
-
-    def on_changed(self) -> None:
-        if self._is_following:
-            self._call.send(_Status(status=self._health.status).SerializeToString())
 
     def on_half_close(self) -> None: ...
 
     def on_closed(self) -> None:
-        self._unregister(self, None)
+        self._health.followers.pop(self._call, None)
 
     def on_writable(self) -> None: ...

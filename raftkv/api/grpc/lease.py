@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.api.errors import STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
+from raftkv.api.errors import TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.long_call import start_unary
 from raftkv.api.per_connection import PerConnection
 from raftkv.api.traffic import OTHERS
@@ -25,7 +25,6 @@ from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
-    from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Scheduler
     from raftkv.server.cluster.leader_calls import LeaderCalls, Respond
@@ -91,7 +90,6 @@ class LeaseService:
         quota: Quota,
         leader_calls: LeaderCalls,
         scheduler: Scheduler,
-        leader_watch: LeaderWatch,
         new_id: Callable[[], int],
         now: Callable[[], float],
         min_ttl_s: int,
@@ -105,11 +103,9 @@ class LeaseService:
             leader_calls, peer_pb2.ForwardRequest.TIME_TO_LIVE, MAX_TTL_QUERIES, max_waiting
         )
         self._scheduler = scheduler
-        self._leader_watch = leader_watch
         self._new_id = new_id
         self._now = now
         self._min_ttl_s = min_ttl_s
-        self._streams: dict[KeepAliveStream, None] = {}
         self._backlogs = PerConnection(partial(_Backlog, BACKLOG_FACTOR * max_waiting))
 
     def handlers(self) -> Handlers:
@@ -134,20 +130,7 @@ class LeaseService:
         self._context.propose_deletion(call, Kind.LEASE_REVOKE, message)
 
     def keep_alive(self, call: Call) -> KeepAliveStream:
-        stream = KeepAliveStream(self._context, self._renewals, call, self._backlogs.enter(call), self._on_closed)
-        self._streams[stream] = None
-        self._leader_watch.enter(call, stream)
-        return stream
-
-    def _on_closed(self, stream: KeepAliveStream, call: Call) -> None:
-        if stream in self._streams:
-            del self._streams[stream]
-            self._leader_watch.leave(stream)
-            self._backlogs.leave(call)
-
-    def end_streams(self, status: Status = STOPPED) -> None:
-        for stream in list(self._streams):
-            stream.end(status)
+        return KeepAliveStream(self._context, self._renewals, call, self._backlogs)
 
     def time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, message: bytes) -> None:
         finish = self._finish_keys if request.keys else self._finish
@@ -231,6 +214,7 @@ class KeepAliveStream:
 
     __slots__ = (
         "_backlog",
+        "_backlogs",
         "_busy",
         "_call",
         "_context",
@@ -239,22 +223,16 @@ class KeepAliveStream:
         "_in_flight",
         "_queued",
         "_renewals",
-        "_unregister",
     )
 
     def __init__(
-        self,
-        context: ApiContext,
-        renewals: _LeaderQueue,
-        call: Call,
-        backlog: _Backlog,
-        unregister: Callable[[KeepAliveStream, Call], None],
+        self, context: ApiContext, renewals: _LeaderQueue, call: Call, backlogs: PerConnection[_Backlog]
     ) -> None:
-        self._backlog = backlog
+        self._backlogs = backlogs
+        self._backlog = backlogs.enter(call)
         self._context = context
         self._renewals = renewals
         self._call = call
-        self._unregister = unregister
         self._in_flight: deque[_Renewal] = deque()
         """At most MAX_IN_FLIGHT."""
         self._queued: deque[bytes] = deque()
@@ -352,7 +330,7 @@ class KeepAliveStream:
 
     def on_closed(self) -> None:
         self._drop()
-        self._unregister(self, self._call)
+        self._backlogs.leave(self._call)
 
     def _drop(self) -> None:
         """The stream is closed, so these responses are not needed."""

@@ -13,7 +13,7 @@ from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
-from raftkv.api.errors import STOPPED, TOO_MANY_REQUESTS, Status, reject
+from raftkv.api.errors import TOO_MANY_REQUESTS, Status, reject
 from raftkv.pb import reflection_pb2
 from raftkv.pb.pool import POOL
 from raftkv.rpc.codes import Code
@@ -37,19 +37,12 @@ class Reflection:
         self._own = [f"{package}.ServerReflection" for package in (_V1, _V1ALPHA)]
         self._names = [*services, *self._own]
         self._files = _files_of(self._names)
-        self._streams: dict[ReflectionStream, None] = {}
 
     def handlers(self) -> Handlers:
         return {f"{name}/ServerReflectionInfo": self._open for name in self._own}
 
-    def end_streams(self) -> None:
-        for stream in list(self._streams):
-            stream.end(STOPPED)
-
     def _open(self, call: Call) -> ReflectionStream:
-        stream = ReflectionStream(self._context, call, self._names, self._files, self._streams.pop)
-        self._streams[stream] = None
-        return stream
+        return ReflectionStream(self._context, call, self._names, self._files)
 
 
 def _files_of(services: Iterable[str]) -> DescriptorPool:
@@ -91,26 +84,15 @@ def _moved(type_name: str) -> str:
 class ReflectionStream:
     """One response for each request, in order."""
 
-    __slots__ = ("_call", "_context", "_files", "_names", "_sent", "_unregister")
+    __slots__ = ("_call", "_context", "_files", "_names", "_sent")
 
-    def __init__(
-        self,
-        context: ApiContext,
-        call: Call,
-        names: list[str],
-        files: DescriptorPool,
-        unregister: Callable[[ReflectionStream, None], object],
-    ) -> None:
+    def __init__(self, context: ApiContext, call: Call, names: list[str], files: DescriptorPool) -> None:
         self._context = context
         self._call = call
         self._names = names
         self._files = files
-        self._unregister = unregister
         self._sent: set[str] = set()
         """Files already sent. They are not repeated as imports of other files."""
-
-    def end(self, status: Status) -> None:
-        reject(self._call, status)
 
     def on_message(self, message: bytes) -> None:
         request = self._context.parse(self._call, Request.FromString, message)
@@ -132,8 +114,7 @@ class ReflectionStream:
     def on_half_close(self) -> None:
         self._call.finish()
 
-    def on_closed(self) -> None:
-        self._unregister(self, None)
+    def on_closed(self) -> None: ...
 
     def on_writable(self) -> None: ...
 

@@ -12,8 +12,7 @@ from raftkv.version import ETCD_VERSION
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.api.context import ApiContext, Handlers
-    from raftkv.api.leader_watch import Member
+    from raftkv.api.context import ApiContext, Handlers, Member
     from raftkv.raft import Status as RaftStatus
     from raftkv.rpc.service import Call
     from raftkv.server.maintenance.space_watch import SpaceWatch

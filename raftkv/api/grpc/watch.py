@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.api.errors import COMPACTED, STOPPED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
+from raftkv.api.errors import COMPACTED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
 from raftkv.api.grpc.watch_limits import MAX_ENDED, WatchUsage, weight
 from raftkv.api.long_call import run_for
@@ -30,7 +30,6 @@ from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmp
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
-    from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
     from raftkv.steps import Steps
@@ -54,14 +53,13 @@ class Limiter(Protocol):
 
 
 class WatchService:
-    """The open streams."""
+    """What the streams share."""
 
     def __init__(
         self,
         context: ApiContext,
         hub: WatchHub,
         wake_hub: Callable[[], None],
-        leader_watch: LeaderWatch,
         progress_interval_s: Callable[[], float],
         max_response_bytes: int,
         limiter: Limiter | None = None,
@@ -79,30 +77,17 @@ class WatchService:
         self.usage = PerConnection(lambda: WatchUsage(max_watchers, max_queued_bytes))
         self.limiter = limiter
         self.agenda: Agenda[WatchStream] = Agenda()
-        self._leader_watch = leader_watch
-        self._streams: dict[WatchStream, None] = {}
 
     def handlers(self) -> Handlers:
         return {"etcdserverpb.Watch/Watch": self.open}
 
     def open(self, call: Call) -> WatchStream:
-        stream = WatchStream(self, call, self._on_closed)
-        self._streams[stream] = None
-        self._leader_watch.enter(call, stream)
+        stream = WatchStream(self, call)
         self.agenda.add(stream)
         if stream.usage.is_exceeded:
             HITS.add(Limit.WATCHERS)
             stream.end(Status(Code.RESOURCE_EXHAUSTED, stream.usage.reason))
         return stream
-
-    def _on_closed(self, stream: WatchStream) -> None:
-        self._streams.pop(stream, None)
-        self._leader_watch.leave(stream)
-        self.agenda.discard(stream)
-
-    def end_streams(self, status: Status = STOPPED) -> None:
-        for stream in list(self._streams):
-            stream.end(status)
 
     def on_tick(self, now: float) -> None:
         """Send progress notifications."""
@@ -136,16 +121,14 @@ class WatchStream:
         "_service",
         "_unread_bytes",
         "_unread_replies",
-        "_unregister",
         "usage",
     )
 
-    def __init__(self, service: WatchService, call: Call, unregister: Callable[[WatchStream], None]) -> None:
+    def __init__(self, service: WatchService, call: Call) -> None:
         self._service = service
         self._context = service.context
         self._hub = service.hub
         self._call = call
-        self._unregister = unregister
         self._ids: dict[int, Watcher] = {}
         self._ended: OrderedDict[int, None] = OrderedDict()
         """Ids of watchers that a compaction or a revoked permission has ended, oldest first. Some clients cancel them
@@ -405,7 +388,7 @@ class WatchStream:
         self._held = None
         self.usage.ended -= len(self._ended)
         self._ended.clear()
-        self._unregister(self)
+        self._service.agenda.discard(self)
         self._context.readers.leave(self._reader)
         self.usage.watchers -= 1
         if self._call.flow is not None:

@@ -20,8 +20,8 @@ from raftkv.state.apply import CORRUPT
 if TYPE_CHECKING:
     import asyncio
 
+    from raftkv.api.context import Member
     from raftkv.api.http.request import Page, Request
-    from raftkv.api.leader_watch import Member
     from raftkv.server.callbacks import Linearizable
     from raftkv.server.conditions import Conditions
     from raftkv.state.apply import Alarms

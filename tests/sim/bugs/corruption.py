@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from raftkv.api.errors import DISK_STALLED, STOPPED
-from raftkv.api.grpc.watch import WatchService
+from raftkv.api.errors import DISK_STALLED
+from raftkv.api.open_streams import OpenStreams
 from raftkv.raft import NOBODY, HardState
 from raftkv.server.errors import Cause
 from raftkv.server.maintenance import scrubber
@@ -132,13 +132,13 @@ def _slowest_source_first() -> Replacement:
     symptom="still serves a watch",
 )
 def stalled_member_keeps_watches() -> Iterator[Replacement]:
-    end_streams = WatchService.end_streams
+    end = OpenStreams.end
 
-    def unless_stalled(service: WatchService, status: Any = STOPPED) -> None:
+    def unless_stalled(streams: OpenStreams, status: Any, *methods: Any) -> None:
         if status is not DISK_STALLED:
-            end_streams(service, status)
+            end(streams, status, *methods)
 
-    yield WatchService, "end_streams", unless_stalled
+    yield OpenStreams, "end", unless_stalled
 
 
 @bug("a repair is not recorded, so no metric shows it", corruption="stopped: record", symptom="does not report")

@@ -76,7 +76,7 @@ class Guarded:
         self.node.now = lambda: 1.0
         self.context = context = node.context()
         lazy = partial(Lazy, node)
-        watch = WatchService(context, node.hub, node.wake_watchers, node.leader_watch, node.progress_interval_s, 300)
+        watch = WatchService(context, node.hub, node.wake_watchers, node.progress_interval_s, 300)
         services = (
             node.kv(context),
             watch,

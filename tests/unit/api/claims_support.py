@@ -113,7 +113,7 @@ class Services:
         context = self.node.context()
         self.local = LocalClient()
         self.claims = Claims(self.local, self.node.hub, self.node.wake_watchers, self.node.loop)
-        lock, election = Lock(self.claims), Election(context, self.claims, self.node.leader_watch)
+        lock, election = Lock(self.claims), Election(context, self.claims)
         self.lock_service: Any = Served(self.node, lock)
         self.election: Any = Served(self.node, election)
         services = (self.node.kv(context).handlers(), self.node.leases(context).handlers())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Callable
-from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,7 +18,6 @@ from raftkv.api.grpc.kv import KV
 from raftkv.api.grpc.lease import LeaseService
 from raftkv.api.grpc.long_read import ReadParts
 from raftkv.api.identity import Identifier
-from raftkv.api.leader_watch import LeaderWatch
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.write_window import WriteWindows
 from raftkv.pb import rpc_pb2
@@ -177,10 +175,6 @@ class FakeNode:
             self.now,
         )
 
-    @cached_property
-    def leader_watch(self) -> LeaderWatch:
-        return LeaderWatch(self, 1.0)
-
     def kv(self, context: Any = None) -> KV:
         context = context or self.context()
         max_txn_ops = self.config.max_txn_ops
@@ -195,7 +189,6 @@ class FakeNode:
             self.quota,
             calls,
             self.scheduler,
-            self.leader_watch,
             new_id,
             self.now,
             2,
@@ -232,7 +225,8 @@ class Served:
     def __init__(self, node: FakeNode, service: Any) -> None:
         self._service = service
         handlers = service.handlers()
-        routes = Admission(node.context(), node, node.config.max_txn_ops, handlers).routes()
+        admission = Admission(node.context(), node, node.config.max_txn_ops, handlers)
+        self.streams, routes = admission.streams, admission.routes()
         for name, handler in handlers.items():
             setattr(self, handler.__name__, routes[f"/{name}".encode()].handler)
 

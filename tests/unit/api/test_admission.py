@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from raftkv.api.admission import Admission, RejectedStream, check_client_version
-from raftkv.api.methods import method_rows
+from raftkv.api.errors import STOPPED
+from raftkv.api.methods import OnStall, method_rows
 from raftkv.pb import rpc_pb2
 from raftkv.pb.pool import POOL
 from raftkv.rpc.codes import Code
@@ -91,6 +92,30 @@ def learner(router: Router) -> Router:
     return router
 
 
+# --- streams without an end -------------------------------------------------------------------------------------------
+
+ON_STALL = {"Watch/Watch", "Election/Observe", "Backup/Entries"}
+
+
+@pytest.mark.parametrize(
+    ("methods", "ended"),
+    [
+        ([OnStall.REJECTED], ON_STALL),
+        ([OnStall.REJECTED, OnStall.IF_ONLY_MEMBER], {*ON_STALL, "Lease/LeaseKeepAlive"}),
+        (OnStall, {*ON_STALL, "Lease/LeaseKeepAlive", "Health/Watch", "ServerReflection/ServerReflectionInfo"}),
+    ],
+    ids=["the only member stalls", "a member stalls", "a member stops"],
+)
+def test_a_member_ends_the_streams_that_it_cannot_serve(fake_node: FakeNode, methods: Any, ended: set[str]) -> None:
+    names = [name for name, row in method_rows(4).items() if row.kind is not MethodKind.UNARY]
+    admission = Admission(fake_node.context(), fake_node, 4, dict.fromkeys(names, Stream))
+    calls: dict[str, Any] = {name: FakeCall() for name in names}
+    for name, call in calls.items():
+        admission.routes()[f"/{name}".encode()].handler(call)
+    admission.streams.end(STOPPED, methods)
+    assert {name.rpartition(".")[2] for name, call in calls.items() if call.failure == STOPPED} == ended
+
+
 # --- the table --------------------------------------------------------------------------------------------------------
 
 
@@ -149,7 +174,7 @@ def test_streams_are_rejected(learner: Router) -> None:
     """G-31: and further messages are discarded."""
     call, receiver = learner.open(WATCH)
     assert call.failure == REJECTED
-    assert not isinstance(receiver, Stream)
+    assert isinstance(receiver, RejectedStream)
     receiver.on_message(b"more")
     receiver.on_half_close()
     receiver.on_writable()
@@ -166,7 +191,7 @@ def test_promoted_learner_serves_existing_connections(learner: Router) -> None:
     call: Any = FakeCall()
     receiver = watched(call)
     receiver.on_message(b"reaches it")
-    assert (call.failure, receiver.messages) == (None, [b"reaches it"])
+    assert (call.failure, receiver._receiver.messages) == (None, [b"reaches it"])
 
 
 # --- calls that want a leader -----------------------------------------------------------------------------------------

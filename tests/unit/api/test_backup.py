@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, STOPPED, USER_EMPTY, Status
+from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, USER_EMPTY, Status
 from raftkv.api.grpc import backup as module
 from raftkv.api.grpc.backup import CONFIRM_EVERY_S, Backup
 from raftkv.pb import backup_pb2
@@ -163,9 +163,6 @@ class Story:
     def cancel(self) -> None:
         self.call.cancel()
 
-    def stop(self) -> None:
-        self._backup.end_streams()
-
 
 @pytest.fixture
 def story(backup: Backup, fake_node: FakeNode) -> Story:
@@ -180,7 +177,6 @@ STORIES: dict[str, tuple[str, str, Status | None]] = {
     "rejects an entry that is not applied": ("append open=5", "", LOG_DIFFERS),
     "rejects an entry of another term": ("write=9 open=5", "", LOG_DIFFERS),
     "does not start for a caller that has left": ("request cancel quorum tick", "", None),
-    "ends when the member stops": ("open stop write tick", "4", STOPPED),
     "does not confirm again too soon": ("open tick", "4", None),
     "confirms periodically": ("open tick=1 quorum tick tick=1 quorum", "4 4 4", None),
     "confirms once at a time": ("open tick=1 tick=1 quorum", "4 4", None),

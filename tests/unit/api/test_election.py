@@ -192,9 +192,9 @@ def test_hasleader_observer_fails_without_a_raft_leader(services: Services) -> N
     other, _ = services.observe()
     services.node.leader_id = 0
     for now in (100.0, 102.9):
-        services.node.leader_watch.on_tick(now)
+        services.election.streams.on_tick(1.0, now)
         assert not asking.ended
-    services.node.leader_watch.on_tick(103.0)
+    services.election.streams.on_tick(1.0, 103.0)
     assert asking.failure == UNAVAILABLE_NO_LEADER
     assert not other.ended
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.api.errors import STOPPED
 from raftkv.api.grpc import lease as module
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
@@ -190,7 +191,7 @@ def test_result_after_disconnect_is_dropped(client: KeepAlive) -> None:
     client.stream.on_closed()
     client.leader.respond()
     assert client.leader.pending == [], "queued renewals are dropped"
-    client.service.end_streams()
+    client.service.streams.end(STOPPED)
     assert client.call.failure is None
 
 
@@ -199,9 +200,11 @@ def test_hasleader_stream_fails_after_losing_the_leader(fake_node: FakeNode) -> 
     wanting, other = KeepAlive(fake_node, hasleader="true"), KeepAlive(fake_node)
     fake_node.leader_id = 0
     for now in (0.0, 2.9):
-        fake_node.leader_watch.on_tick(now)
+        for each in (wanting, other):
+            each.service.streams.on_tick(1.0, now)
         assert (wanting.call.failure, other.call.failure) == (None, None)
-    fake_node.leader_watch.on_tick(3.0)
+    for each in (wanting, other):
+        each.service.streams.on_tick(1.0, 3.0)
     assert wanting.call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
     assert other.call.failure is None
 

@@ -65,7 +65,7 @@ class Member(Guarded):
         super().__init__(node)
         self.loop: Any = FakeLoop()
         local = LocalClient()
-        election = Election(self.context, Claims(local, node.hub, node.wake_watchers, self.loop), node.leader_watch)
+        election = Election(self.context, Claims(local, node.hub, node.wake_watchers, self.loop))
         self.exports: list[Any] = []
         handlers = {**election.handlers(), "etcdserverpb.Maintenance/Snapshot": self._export}
         self.routes = {**self.routes, **Admission(self.context, node, 4, handlers).routes()}
@@ -273,7 +273,7 @@ def test_watcher_that_waited_for_the_rate_limit_is_checked_again(member: Member)
     node = member.node
     clock = [0.0]
     limiter = RateLimiter(1, {}, lambda: clock[0], Counter())
-    service = WatchService(member.context, node.hub, node.wake_watchers, node.leader_watch, float, 1000, limiter)
+    service = WatchService(member.context, node.hub, node.wake_watchers, float, 1000, limiter)
     member.grant(READ, b"x")
     call: Any = FakeCall(token="alice")
     stream = service.open(call)

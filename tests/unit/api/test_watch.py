@@ -30,11 +30,10 @@ class Client:
     def __init__(self, node: FakeNode, capacity: int | None = None, **metadata: str) -> None:
         self.call: Any = FakeCall(capacity, **metadata)
         self.node = node
-        service = WatchService(
-            node.context(), node.hub, node.wake_watchers, node.leader_watch, node.progress_interval_s, LIMIT
-        )
+        service = WatchService(node.context(), node.hub, node.wake_watchers, node.progress_interval_s, LIMIT)
         self.service = Served(node, service)
-        self.stream: WatchStream = self.service.open(self.call)
+        self.registered = self.service.open(self.call)
+        self.stream: WatchStream = self.registered._receiver
         self._seen = 0
 
     def create(self, key: bytes = b"k", **fields: Any) -> None:
@@ -73,10 +72,10 @@ def client(fake_node: FakeNode) -> Client:
 def test_a_closed_stream_leaves_nothing_in_the_hub(fake_node: FakeNode, client: Client) -> None:
     client.create()
     client.create(start_revision=1)
-    client.stream.on_closed()
+    client.registered.on_closed()
     statistics = fake_node.hub.statistics()
     assert (statistics.streams, statistics.watchers) == (0, 0)
-    assert client.service._streams == {}
+    assert not any(client.service.streams._calls.values())
 
 
 # --- watchers that a compaction has ended -----------------------------------------------------------------------------
@@ -101,7 +100,7 @@ def test_only_the_newest_compacted_ids_are_kept(client: Client, monkeypatch: pyt
     for watch_id in (1, 2, 3):
         client.cancel(watch_id)
     assert [each.watch_id for each in client.received()] == [3]
-    client.stream.on_closed()
+    client.registered.on_closed()
     assert client.stream.usage.ended == 0
 
 
@@ -177,7 +176,7 @@ def test_fragments_are_as_few_as_the_limit_allows(fake_node: FakeNode, sizes: li
         assert len(message) < limit or len(part.events) == 1
         if at < len(entries):
             assert len(message) + len(entries[at]) >= limit
-    client.stream.on_closed()
+    client.registered.on_closed()
 
 
 def test_fragment_flag_counts_towards_the_limit(fake_node: FakeNode) -> None:
@@ -293,7 +292,8 @@ def test_hasleader_stream_fails_after_three_election_timeouts(fake_node: FakeNod
 
     def tick(now: float, leader_id: int) -> None:
         fake_node.leader_id = leader_id
-        fake_node.leader_watch.on_tick(now)
+        for each in (needing, other):
+            each.service.streams.on_tick(1.0, now)
 
     tick(10.0, leader_id=0)
     tick(12.9, leader_id=0)
@@ -310,8 +310,8 @@ def test_a_closed_stream_is_forgotten(fake_node: FakeNode) -> None:
     client = Client(fake_node, hasleader="true")
     client.create(progress_notify=True)
     client.service.on_tick(0.0)
-    client.stream.on_closed()
+    client.registered.on_closed()
     fake_node.leader_id = 0
     for now in (0.0, 99.0):
-        fake_node.leader_watch.on_tick(now)
+        client.service.streams.on_tick(1.0, now)
     assert (client.call.failure, client.service.agenda.due(99.0)) == (None, [])

@@ -21,9 +21,7 @@ class Member:
     def __init__(self, node: FakeNode) -> None:
         self.node = node
         self.limiter = RateLimiter(1, {}, node.now, Counter())
-        self.service = WatchService(
-            node.context(), node.hub, node.wake_watchers, node.leader_watch, lambda: 1e9, 1 << 20, self.limiter, 8
-        )
+        self.service = WatchService(node.context(), node.hub, node.wake_watchers, lambda: 1e9, 1 << 20, self.limiter, 8)
 
     def advance(self, seconds: int) -> None:
         for _ in range(seconds):
