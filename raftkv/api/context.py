@@ -24,9 +24,9 @@ from raftkv.state.auth import NO_IDENTITY, ROOT, AuthError, Identity
 if TYPE_CHECKING:
     from raftkv.api.identity import Identifier
     from raftkv.pb.responses import HeaderEncoder
-    from raftkv.rpc.service import Call, StreamHandler
+    from raftkv.rpc.service import Call, CallContext, StreamHandler
     from raftkv.scheduler import Scheduler
-    from raftkv.server.callbacks import Finish, Linearizable
+    from raftkv.server.callbacks import Finish, Read
     from raftkv.server.maintenance.disk_space import DiskSpace
     from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
     from raftkv.server.maintenance.space_watch import SpaceWatch
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 Request = TypeVar("Request")
 """A protobuf message."""
 Argument = TypeVar("Argument")
+OfCall = TypeVar("OfCall", bound="Call | CallContext")
 
 Handler: TypeAlias = "Callable[[Call, Any, bytes], None]"
 """handler(call, request, message): the parsed request and its bytes. A write enters the Raft log as those bytes."""
@@ -64,6 +65,11 @@ class Member(Protocol):
 
     @property
     def is_learner(self) -> bool: ...
+
+
+class LinearizableCall(Protocol):
+    def __call__(self, read: Read[OfCall], context: OfCall, /) -> None:
+        """`RaftNode.linearizable`, with a context from which tracing can tell the call."""
 
 
 class ApiContext:
@@ -99,7 +105,7 @@ class ApiContext:
         auth: AuthStore,
         identifier: Identifier,
         writes: WriteWindows,
-        linearizable: Linearizable,
+        linearizable: LinearizableCall,
         space: SpaceWatch,
         disk: DiskSpace,
         budget: ListBudget,

@@ -43,13 +43,12 @@ from raftkv.server.conditions import Allowed, Condition
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Recorder
-    from raftkv.api.context import Handlers
+    from raftkv.api.context import Handlers, LinearizableCall
     from raftkv.api.inspect.cluster import MetricsExcerpt
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.api.tracing.tracer import Tracer
     from raftkv.rpc.service import Routes
     from raftkv.server import Node
-    from raftkv.server.callbacks import Linearizable
 
 
 class Services:
@@ -128,7 +127,7 @@ class Services:
             KV(context, reads, node.quota, node.compactor, config.max_txn_ops, partial(_may_wait, node)).handlers(),
             watch.handlers(),
             lease.handlers(),
-            Cluster(context, node.members, node.reconfiguration, node.leader_calls, linearizable).handlers(),
+            Cluster(context, node.members, node.reconfiguration, node.leader_calls).handlers(),
             status.handlers(),
             *_maintenance(node, context),
             Auth(context, node.authenticator, node.spawn).handlers(),
@@ -201,7 +200,7 @@ def _may_wait(node: Node, size_bytes: int) -> bool:
     return bool(node.leader_id) or size_bytes <= node.config.max_queue_bytes
 
 
-def _context(node: Node, registry: RegistryCounts, linearizable: Linearizable) -> ApiContext:
+def _context(node: Node, registry: RegistryCounts, linearizable: LinearizableCall) -> ApiContext:
     by_certificate = node.config.client_tls.client_cert_auth
     return ApiContext(
         HeaderEncoder(node.cluster_id, node.member_id),

@@ -9,6 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from raftkv.observability.limit_hits import HITS, Limit
+from raftkv.rpc.service import CallContext
 from raftkv.server.consensus.proposals import MAX_ABANDONED_BYTES
 from raftkv.server.errors import NodeError, TooManyRequests
 
@@ -23,8 +24,8 @@ WINDOW: int = 1024
 BYTES_PER_OPERATION: Final = 4096
 
 
-class _Write:
-    __slots__ = ("call", "finish", "kind", "message", "weight", "window")
+class _Write(CallContext):
+    __slots__ = ("finish", "kind", "message", "weight", "window")
 
     def __init__(
         self, window: _Window, call: Call, finish: Finish[Call], kind: int, message: bytes, weight: int
@@ -35,11 +36,6 @@ class _Write:
         self.kind = kind
         self.message = message
         self.weight = weight
-
-    @property
-    def cancelled(self) -> bool:
-        """For `Proposals.drop_abandoned`."""
-        return self.call.cancelled
 
 
 class _Window:

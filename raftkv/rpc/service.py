@@ -109,6 +109,18 @@ class Call(Protocol):
         """Finish a stream with OK, after everything queued."""
 
 
+class CallContext:
+    """Base class of what waits for Raft on behalf of a call, if that needs more than the call itself."""
+
+    __slots__ = ("call",)
+
+    call: Call
+
+    @property
+    def cancelled(self) -> bool:
+        return self.call.cancelled
+
+
 class StreamReceiver(Protocol):
     """The handler's side of a stream."""
 

@@ -17,7 +17,6 @@ from raftkv.state.apply import Kind, Response, Result
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.server.callbacks import Linearizable
     from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.cluster.reconfiguration import Reconfiguration
     from raftkv.state.membership import Members
@@ -27,18 +26,12 @@ MAX_PEER_URLS = 256
 
 class Cluster:
     def __init__(
-        self,
-        context: ApiContext,
-        members: Members,
-        reconfiguration: Reconfiguration,
-        leader_calls: LeaderCalls,
-        linearizable: Linearizable,
+        self, context: ApiContext, members: Members, reconfiguration: Reconfiguration, leader_calls: LeaderCalls
     ) -> None:
         self._context = context
         self._members = members
         self._reconfiguration = reconfiguration
         self._leader_calls = leader_calls
-        self._linearizable = linearizable
 
     def handlers(self) -> Handlers:
         return {
@@ -50,16 +43,8 @@ class Cluster:
         }
 
     def member_list(self, call: Call, request: rpc_pb2.MemberListRequest, _message: bytes) -> None:
-        if request.linearizable:
-            self._linearizable(self._on_list_confirmed, call)
-        else:
-            self._on_list_confirmed(call, None)
-
-    def _on_list_confirmed(self, call: Call, error: Exception | None) -> None:
-        if error is not None:
-            reject(call, status_of(error))
-        else:
-            self._context.authorise(call, self._context.auth.check_identity, self._reply_list, call)
+        authorise = self._context.authorise_up_to_date if request.linearizable else self._context.authorise
+        authorise(call, self._context.auth.check_identity, self._reply_list, call)
 
     def _reply_list(self, call: Call) -> None:
         body = rpc_pb2.MemberListResponse(members=[each.to_message() for each in self._members]).SerializeToString()

@@ -16,6 +16,7 @@ from raftkv.api.long_call import start_unary
 from raftkv.api.registry_counts import ROOT
 from raftkv.api.txn_check import TxnSummary, check_put, check_range, is_long_txn
 from raftkv.pb import rpc_pb2
+from raftkv.rpc.service import CallContext
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.apply import Kind, ReadOnlyTxn, Response, Result
 from raftkv.state.apply.access import check_range as check_range_access
@@ -34,7 +35,21 @@ if TYPE_CHECKING:
     from raftkv.server.maintenance.compactor import Compactor
     from raftkv.server.maintenance.quota import Quota
     from raftkv.state.apply.access import Caller
+    from raftkv.state.mvcc import RangeScan
     from raftkv.steps import Steps
+
+
+class _Read(CallContext):
+    """A Range, or a read-only Txn."""
+
+    __slots__ = ("count", "is_txn", "request")
+
+    def __init__(self, call: Call, request: Any, count: PrefixCount | None, is_txn: bool) -> None:
+        self.call = call
+        self.request = request
+        self.count = count
+        """Where to count the bytes of the response."""
+        self.is_txn = is_txn
 
 
 class KV:
@@ -140,9 +155,9 @@ class KV:
         elif not summary.is_read_only:
             self._writes.propose_txn(call, request, message, summary)
         elif summary.is_serializable:
-            self._on_txn_confirmed((call, request), None)
+            self._on_confirmed(_Read(call, request, None, is_txn=True), None)
         else:
-            self._linearizable(self._on_txn_confirmed, (call, request))
+            self._linearizable(self._on_confirmed, _Read(call, request, None, is_txn=True))
 
     def compact(self, call: Call, request: rpc_pb2.CompactionRequest, message: bytes) -> None:
         if request.physical:
@@ -157,7 +172,7 @@ class KV:
         else:
             self._context.finish(call, result)
 
-    # --- Range --------------------------------------------------------------------------------------------------------
+    # --- reads --------------------------------------------------------------------------------------------------------
 
     def range(self, call: Call, request: rpc_pb2.RangeRequest, message: bytes) -> None:
         key = request.key
@@ -166,142 +181,89 @@ class KV:
         if rejection is not None:
             reject(call, rejection)
         elif request.serializable:
-            self._on_range_confirmed((call, request, count), None)
+            self._on_confirmed(_Read(call, request, count, is_txn=False), None)
         else:
-            self._linearizable(self._on_range_confirmed, (call, request, count))
+            self._linearizable(self._on_confirmed, _Read(call, request, count, is_txn=False))
 
     def range_stream(self, call: Call) -> RangeStream:
         return RangeStream(self._context, self._parts, call)
 
-    def _on_range_confirmed(
-        self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], error: Exception | None
-    ) -> None:
+    def _on_confirmed(self, read: _Read, error: Exception | None) -> None:
         """`error`: why the read cannot be linearizable."""
         if error is not None:
-            reject(pending[0], status_of(error))
-        elif (flow := pending[0].flow) is None:
-            self._authorise_range(pending)
+            reject(read.call, status_of(error))
+        elif (flow := read.call.flow) is None:
+            self._authorise(read)
         else:  # one round confirms the reads of all connections together
-            flow.run(self._authorise_range, pending)
+            flow.run(self._authorise, read)
 
-    def _authorise_range(self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None]) -> None:
-        if pending[0].cancelled:
+    def _authorise(self, read: _Read) -> None:
+        if read.call.cancelled:
             return
         if self._auth.enabled:
-            self._context.authorise(pending[0], self._access(check_range_access, pending[1]), self._scan_range, pending)
+            self._context.authorise(read.call, self._access(read), self._scan, read)
         else:
-            self._scan_range(pending)
+            self._scan(read)
 
-    def _scan_range(self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None]) -> None:
-        call, request, count = pending
-        store = self._store
-        header = self._context.header(store.current_revision)
-        try:
-            query = RangeQuery.from_request(request)
-            if query.point:
-                body = store.range(self._backend.read(), query).body
-                if len(body) > LARGE_BYTES and call.flow is not None:
-                    self._finish_large_key(pending, query, body)
-                    return
-            else:
-                scan = store.scan(self._backend.read(), query)
-                steps = scan.steps()
-                next(steps, None)
-                if not scan.is_done or scan.held_bytes > LARGE_BYTES:
-                    self._finish_long_range(pending, query, scan, steps)
-                    return
-                body = scan.result().body
-        except MvccError as rejection:
-            reject(call, status_of(rejection))
-            return
-        except Exception as failure:
-            reject_if_corrupt(call, failure)
-            raise
-        call.reply(header + body)
-        if count is not None:
-            count.sent_bytes += len(header) + len(body)
+    def _access(self, read: _Read) -> IdentityCheck:
+        check: Callable[[Caller, Any], None] = check_txn_access if read.is_txn else check_range_access
+        return lambda identity: check(self._context.caller(identity), read.request)
 
-    def _finish_large_key(
-        self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], query: RangeQuery, body: bytes
-    ) -> None:
-        call, request, count = pending
-        store, backend = self._store, self._backend
-
-        def read_again() -> KeyRead:
-            return KeyRead(backend.read(), store.range(backend.read(), query).body)
-
-        read = KeyRead(backend.read(), body)
-        self._finish_long(call, count, self._access(check_range_access, request), read, read.steps(), read_again)
-
-    def _finish_long_range(
-        self,
-        pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None],
-        query: RangeQuery,
-        scan: Scan,
-        steps: Steps[None],
-    ) -> None:
-        """Separate from `_scan_range`, where a closure would make every short range slower."""
-        call, request, count = pending
-        check = self._access(check_range_access, request)
-        self._finish_long(call, count, check, scan, steps, lambda: self._store.scan(self._backend.read(), query))
-
-    # --- read-only transactions ---------------------------------------------------------------------------------------
-
-    def _on_txn_confirmed(self, pending: tuple[Call, rpc_pb2.TxnRequest], error: Exception | None) -> None:
-        if error is not None:
-            reject(pending[0], status_of(error))
-        elif (flow := pending[0].flow) is None:
-            self._authorise_txn(pending)
-        else:
-            flow.run(self._authorise_txn, pending)
-
-    def _authorise_txn(self, pending: tuple[Call, rpc_pb2.TxnRequest]) -> None:
-        if pending[0].cancelled:
-            return
-        if self._auth.enabled:
-            self._context.authorise(pending[0], self._access(check_txn_access, pending[1]), self._scan_txn, pending)
-        else:
-            self._scan_txn(pending)
-
-    def _scan_txn(self, pending: tuple[Call, rpc_pb2.TxnRequest]) -> None:
-        call, request = pending
-
-        def new_scan() -> ReadOnlyTxn:
-            return ReadOnlyTxn(
-                self._store, self._backend.read(), request, self._parts.budget.max_txn_bytes(can_wait=True)
-            )
-
+    def _scan(self, read: _Read) -> None:
+        call = read.call
         header = self._context.header_now()
-        scan = new_scan()
-        steps = scan.steps()
         try:
-            next(steps, None)
+            body = self._scan_txn(read) if read.is_txn else self._scan_range(read)
         except MvccError as rejection:
             reject(call, status_of(rejection))
             return
         except Exception as failure:
             reject_if_corrupt(call, failure)
             raise
+        if body is not None:
+            call.reply(header + body)
+            if read.count is not None:
+                read.count.sent_bytes += len(header) + len(body)
+
+    def _scan_range(self, read: _Read) -> bytes | None:
+        """The response without its header, or None if `LongRead` sends it."""
+        query = RangeQuery.from_request(read.request)
+        if query.point:
+            body = self._store.range(self._backend.read(), query).body
+            if len(body) <= LARGE_BYTES or read.call.flow is None:
+                return body
+            key = KeyRead(self._backend.read(), body)
+            self._finish_long(read, key, key.steps(), partial(self._read_key, query))
+            return None
+        scan = self._start_range(query)
+        steps = scan.steps()
+        next(steps, None)
         if scan.is_done and scan.held_bytes <= LARGE_BYTES:
-            call.reply(header + b"".join(scan.chunks()))
-        else:
-            self._finish_long(call, None, self._access(check_txn_access, request), scan, steps, new_scan)
+            return scan.result().body
+        self._finish_long(read, scan, steps, partial(self._start_range, query))
+        return None
 
-    # --- both ---------------------------------------------------------------------------------------------------------
+    def _scan_txn(self, read: _Read) -> bytes | None:
+        """Like `_scan_range`."""
+        scan = self._start_txn(read.request)
+        steps = scan.steps()
+        next(steps, None)
+        if scan.is_done and scan.held_bytes <= LARGE_BYTES:
+            return b"".join(scan.chunks())
+        self._finish_long(read, scan, steps, partial(self._start_txn, read.request))
+        return None
 
-    def _access(self, check: Callable[[Caller, Any], None], request: Any) -> IdentityCheck:
-        """`check`: a function from `apply.access`."""
-        return lambda identity: check(self._context.caller(identity), request)
+    def _read_key(self, query: RangeQuery) -> KeyRead:
+        return KeyRead(self._backend.read(), self._store.range(self._backend.read(), query).body)
 
-    def _finish_long(
-        self,
-        call: Call,
-        count: PrefixCount | None,
-        check: IdentityCheck,
-        scan: Scan,
-        steps: Steps[None],
-        new_scan: Callable[[], Scan],
-    ) -> None:
+    def _start_range(self, query: RangeQuery) -> RangeScan:
+        return self._store.scan(self._backend.read(), query)
+
+    def _start_txn(self, request: rpc_pb2.TxnRequest) -> ReadOnlyTxn:
+        return ReadOnlyTxn(self._store, self._backend.read(), request, self._parts.budget.max_txn_bytes(can_wait=True))
+
+    def _finish_long(self, read: _Read, scan: Scan, steps: Steps[None], new_scan: Callable[[], Scan]) -> None:
         """The first step of `scan` has shown that the response is, or may become, a large one."""
-        read = LongRead(self._context, self._parts, call, count, check)
-        start_unary(self._parts.scheduler, call, read.finish(scan, steps, new_scan, call.reply_in_parts))
+        call = read.call
+        long_read = LongRead(self._context, self._parts, call, read.count, self._access(read))
+        start_unary(self._parts.scheduler, call, long_read.finish(scan, steps, new_scan, call.reply_in_parts))

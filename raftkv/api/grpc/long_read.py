@@ -18,12 +18,11 @@ from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, LinearizableCall
     from raftkv.api.readers import IdentityCheck
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call, Release
     from raftkv.scheduler import Job, Scheduler
-    from raftkv.server.callbacks import Linearizable
     from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
     from raftkv.server.slow_requests import SlowRequests
     from raftkv.state.mvcc import Store
@@ -36,7 +35,7 @@ class ReadParts(NamedTuple):
 
     store: Store
     backend: Backend
-    linearizable: Linearizable
+    linearizable: LinearizableCall
     scheduler: Scheduler
     budget: ListBudget
     slow_requests: SlowRequests

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.api.forwarded_call import ForwardedCall
 from raftkv.api.tracing.calls import APPLY, TracedCall
 from raftkv.rpc.grpc.server_call import ServerCall
+from raftkv.rpc.service import CallContext
 from raftkv.state.apply import origin_of
 
 if TYPE_CHECKING:
+    from raftkv.api.context import OfCall
     from raftkv.raft import Entry, Ready
     from raftkv.server import Node
     from raftkv.server.callbacks import Context, Read
@@ -29,9 +31,11 @@ QUORUM: Final = "quorum"
 READ_INDEX: Final = "read_index"
 
 
-def _traced_call(call: Any) -> TracedCall | None:
-    """The wrapper that traces `call`, which other wrappers may cover. Callers first rule out a bare `ServerCall`, which
-    is faster."""
+def _traced_call(context: object) -> TracedCall | None:
+    """The wrapper that traces the call of this context, which other wrappers may cover."""
+    call: object = context.call if isinstance(context, CallContext) else context
+    if isinstance(call, ServerCall):  # the common case, and faster to rule out
+        return None
     while isinstance(call, ForwardedCall):
         if isinstance(call, TracedCall):
             return call
@@ -52,18 +56,14 @@ class Stages:
         node.ready_loop.ran.subscribe(self._note_commits)
         node.on_tick(self._forget_done)
 
-    def linearizable(self, read: Read[Context], context: Context) -> None:
-        """`RaftNode.linearizable`. The context of a call's read is the call, or a tuple that starts with it."""
-        call = context[0] if isinstance(context, tuple) else context
-        if not isinstance(call, ServerCall) and (traced := _traced_call(call)) is not None:
+    def linearizable(self, read: Read[OfCall], context: OfCall) -> None:
+        if (traced := _traced_call(context)) is not None:
             read = _timed(traced, read)
         self._raft.linearizable(read, context)
 
     def _on_proposed(self, number: int, waiters: Sequence[Waiter]) -> None:
-        """The context of a call's write is the call, or has it as an attribute."""
         for _, context in waiters:
-            call = getattr(context, "call", context)
-            if not isinstance(call, ServerCall) and (traced := _traced_call(call)) is not None:
+            if (traced := _traced_call(context)) is not None:
                 traced.on_proposed()
                 traced.begin(QUORUM)
                 self._batches.setdefault(number, []).append(traced)

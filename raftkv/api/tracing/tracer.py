@@ -19,10 +19,10 @@ from raftkv.rpc.service import Method, MethodKind
 if TYPE_CHECKING:
     import asyncio
 
+    from raftkv.api.context import LinearizableCall
     from raftkv.config.model import TracingConfig
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
     from raftkv.server import Node
-    from raftkv.server.callbacks import Linearizable
     from raftkv.system.child_link import Message
 
 _log = logging.getLogger(__name__)
@@ -61,7 +61,7 @@ class Tracer(RecordSender):
         """The counts of lost spans and skipped calls at the last warning."""
         self._next_warning_s = 0.0
 
-    def follow(self, node: Node) -> Linearizable:
+    def follow(self, node: Node) -> LinearizableCall:
         """Record the stages of this member's writes from now on. Returns a `linearizable` that records the wait."""
         return Stages(node).linearizable
 

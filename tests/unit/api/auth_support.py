@@ -81,7 +81,7 @@ class Guarded:
             node.kv(context),
             watch,
             node.leases(context),
-            Cluster(context, node.members, lazy("reconfiguration"), lazy("leader_calls"), lazy("linearizable")),
+            Cluster(context, node.members, lazy("reconfiguration"), lazy("leader_calls")),
             Status(
                 context, node, lazy("raft_status"), node.applier, node.backend, lazy("alarms"), node.space, None, str
             ),

@@ -28,7 +28,7 @@ class Harness:
         self.requests: list[Any] = []
         changes = {name: self._note(name) for name in ("add", "remove")}
         reconfiguration, leader_calls = SimpleNamespace(**changes), SimpleNamespace(call=self._note("leader"))
-        cluster = Cluster(node.context(), node.members, reconfiguration, leader_calls, node.linearizable)
+        cluster = Cluster(node.context(), node.members, reconfiguration, leader_calls)
         self.service = Served(node, cluster)
 
     def _note(self, name: str) -> Any:
