@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.grpc.snapshot_sender import SnapshotSender
+from raftkv.api.grpc.snapshot_sender import SnapshotCall, SnapshotSender
 from raftkv.server.whole_entries import when_whole
 from raftkv.state.etcdfiles.snapshot import SnapshotProcess
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
@@ -22,7 +21,6 @@ from raftkv.storage.backend import BackendError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.fair_queue import Ticket
     from raftkv.rpc.service import Call
     from raftkv.storage.backend import SnapshotReader
 
@@ -33,61 +31,25 @@ FIRST_BYTES_DELAY_S: Final = 0.5
 """If the child takes longer to compute the size of a large snapshot, the client gets the first bytes early."""
 
 
-class EtcdSnapshotStream:
-    """The receiver of one call."""
-
-    __slots__ = (
-        "_call",
-        "_has_exited",
-        "_is_closed",
-        "_is_reading",
-        "_is_retrying",
-        "_parser",
-        "_process",
-        "_sender",
-        "_sent_bytes",
-        "_sent_early",
-        "_snapshot",
-        "_started_s",
-        "_ticket",
-        "_timer",
-    )
+class EtcdSnapshotStream(SnapshotCall):
+    """Its snapshot stays pinned for the child."""
 
     def __init__(self, sender: SnapshotSender, call: Call) -> None:
-        self._sender = sender
-        self._call = call
-        self._ticket: Ticket | None = None
-        self._snapshot: SnapshotReader | None = None
-        """Pins the snapshot for the child."""
+        super().__init__(sender, call, sender.processes)
         self._process: SnapshotProcess | None = None
         """None before it has started, and after it has exited."""
         self._parser = SnapshotPipeParser()
         self._is_reading = False
         """Whether the event loop reads the pipe."""
-        self._is_closed = False
         self._has_exited = False
         self._is_retrying = False
         """Whether it counts in `Backend.waiting_snapshots`."""
         self._timer: asyncio.TimerHandle | None = None
-        self._sent_bytes = 0
         self._sent_early = 0
         """Bytes that were sent before the child had written them."""
-        self._started_s = perf_counter()
 
-    def on_message(self, _message: bytes) -> None:
-        self._ticket = self._sender.enter(self._sender.processes, self._call, self._begin)
-        self._leave_if_done()
-
-    def _leave_if_done(self) -> None:
-        if self._ticket is not None and self._is_closed and self._snapshot is None:
-            self._ticket.release()
-
-    def _begin(self) -> None:
-        sender = self._sender
-        self._snapshot = sender.begin_snapshot(self._call)
-        if self._snapshot is not None:
-            starting = sender.loop.run_in_executor(None, SnapshotProcess, self._snapshot)
-            starting.add_done_callback(self._on_started)
+    def _start(self, snapshot: SnapshotReader) -> None:
+        self._sender.loop.run_in_executor(None, SnapshotProcess, snapshot).add_done_callback(self._on_started)
 
     def _on_started(self, starting: asyncio.Future[SnapshotProcess]) -> None:
         failure = starting.exception()
@@ -139,13 +101,6 @@ class EtcdSnapshotStream:
                 ready = ready[known:]
             self._set_reading(self._send(ready, parser.size_bytes))
 
-    def _send(self, data: bytes, size_bytes: int) -> bool:
-        """Returns whether the stream is still writable."""
-        sent_bytes, self._sent_bytes = self._sent_bytes, self._sent_bytes + len(data)
-        return self._sender.send(self._call, data, sent_bytes, size_bytes)
-
-    def on_half_close(self) -> None: ...
-
     def on_writable(self) -> None:
         self._set_reading(True)
 
@@ -193,9 +148,3 @@ class EtcdSnapshotStream:
             self._sender.fail(self._call, reason)
         else:
             self._sender.finish(self._call, self._snapshot, digest, self._started_s, self._sent_bytes)
-
-    def _end_snapshot(self) -> None:
-        if self._snapshot is not None:
-            self._sender.end_snapshot(self._snapshot)
-            self._snapshot = None
-        self._leave_if_done()

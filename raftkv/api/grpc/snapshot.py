@@ -14,17 +14,15 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.grpc.etcd_snapshot import EtcdSnapshotStream
-from raftkv.api.grpc.snapshot_sender import SnapshotSender
+from raftkv.api.grpc.snapshot_sender import SnapshotCall, SnapshotSender
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
 
 if TYPE_CHECKING:
     from raftkv.api.context import Handlers
-    from raftkv.fair_queue import Ticket
     from raftkv.rpc.service import Call, StreamReceiver
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import SnapshotReader
@@ -51,46 +49,17 @@ class Snapshots:
         return EtcdSnapshotStream(self._sender, call)
 
 
-class SnapshotStream:
-    """The receiver of one Snapshot call."""
-
-    __slots__ = (
-        "_call",
-        "_hash",
-        "_is_closed",
-        "_offset",
-        "_reading",
-        "_sender",
-        "_snapshot",
-        "_started_s",
-        "_ticket",
-        "_waits_for_client",
-    )
+class SnapshotStream(SnapshotCall):
+    """Sends raftkv's own data file."""
 
     def __init__(self, sender: SnapshotSender, call: Call) -> None:
-        self._sender = sender
-        self._call = call
-        self._ticket: Ticket | None = None
-        self._is_closed = False
-        self._snapshot: SnapshotReader | None = None
-        self._offset = 0
+        super().__init__(sender, call, sender.files)
         self._hash = hashlib.sha256()
         self._reading: asyncio.Future[bytes] | None = None
         self._waits_for_client = False
-        self._started_s = perf_counter()
 
-    def on_message(self, _message: bytes) -> None:
-        self._ticket = self._sender.enter(self._sender.files, self._call, self._begin)
-        self._leave_if_done()
-
-    def _leave_if_done(self) -> None:
-        if self._ticket is not None and self._is_closed and self._snapshot is None:
-            self._ticket.release()
-
-    def _begin(self) -> None:
-        self._snapshot = self._sender.begin_snapshot(self._call)
-        if self._snapshot is not None:
-            self._read()
+    def _start(self, _snapshot: SnapshotReader) -> None:
+        self._read()
 
     def _read(self) -> None:
         self._reading = self._sender.loop.run_in_executor(None, self._read_chunk)
@@ -99,34 +68,27 @@ class SnapshotStream:
     def _read_chunk(self) -> bytes:
         """Runs in a thread. The event loop does not touch the snapshot or the hash until `_on_chunk`."""
         assert self._snapshot is not None
-        chunk = self._snapshot.read(self._offset, CHUNK_BYTES)
+        chunk = self._snapshot.read(self._sent_bytes, CHUNK_BYTES)
         self._hash.update(chunk)
         return chunk
 
     def _on_chunk(self, reading: asyncio.Future[bytes]) -> None:
         self._reading = None
         if self._is_closed or self._call.cancelled:
-            self._close()
+            self._end_snapshot()
             return
         failure = reading.exception()
         if failure is not None:
             self._call.fail(Code.INTERNAL, f"failed to read snapshot: {failure}")
             return
         chunk = reading.result()
+        assert self._snapshot is not None
         if not chunk:
-            assert self._snapshot is not None
-            self._sender.finish(self._call, self._snapshot, self._hash.digest(), self._started_s, self._offset)
-        elif self._send_chunk(chunk):
+            self._sender.finish(self._call, self._snapshot, self._hash.digest(), self._started_s, self._sent_bytes)
+        elif self._send(chunk, self._snapshot.size_bytes):
             self._read()
         else:
             self._waits_for_client = True
-
-    def _send_chunk(self, chunk: bytes) -> bool:
-        assert self._snapshot is not None
-        sent_bytes, self._offset = self._offset, self._offset + len(chunk)
-        return self._sender.send(self._call, chunk, sent_bytes, self._snapshot.size_bytes)
-
-    def on_half_close(self) -> None: ...
 
     def on_writable(self) -> None:
         if self._waits_for_client:
@@ -137,10 +99,4 @@ class SnapshotStream:
         self._is_closed = True
         self._waits_for_client = False
         if self._reading is None:  # otherwise the thread still reads, and `_on_chunk` closes
-            self._close()
-
-    def _close(self) -> None:
-        if self._snapshot is not None:
-            self._sender.end_snapshot(self._snapshot)
-            self._snapshot = None
-        self._leave_if_done()
+            self._end_snapshot()

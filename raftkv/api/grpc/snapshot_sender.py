@@ -132,14 +132,6 @@ class SnapshotSender:
             self.backend.report_corruption(failure)
         call.fail(Code.UNAVAILABLE if self.backend.corrupted.done() else Code.INTERNAL, f"{SNAPSHOT_FAILED}: {failure}")
 
-    def send(self, call: Call, data: bytes, sent_bytes: int, size_bytes: int) -> bool:
-        """Send the next bytes of the file. Returns whether the stream is still writable."""
-        is_writable = True
-        for start in range(0, len(data), BLOB_BYTES):
-            blob = data[start : start + BLOB_BYTES]
-            is_writable = self.send_blob(call, blob, size_bytes - sent_bytes - start - len(blob))
-        return is_writable
-
     def send_blob(self, call: Call, blob: bytes, remaining_bytes: int) -> bool:
         """Returns whether the stream is still writable."""
         version = self.applier.cluster_version
@@ -155,3 +147,51 @@ class SnapshotSender:
         if took_s > SLOW_S:
             fields = {"took_s": round(took_s), "size_bytes": size_bytes}
             _log.warning("slow snapshot download kept the database from reusing free pages", extra={"kv": fields})
+
+
+class SnapshotCall:
+    """Base class of the receiver of one call, in either format. It has its turn until the call and its snapshot are
+    closed."""
+
+    def __init__(self, sender: SnapshotSender, call: Call, queue: FairQueue) -> None:
+        self._sender = sender
+        self._call = call
+        self._queue = queue
+        self._ticket: Ticket | None = None
+        self._snapshot: SnapshotReader | None = None
+        self._is_closed = False
+        self._sent_bytes = 0
+        self._started_s = perf_counter()
+
+    def on_message(self, _message: bytes) -> None:
+        self._ticket = self._sender.enter(self._queue, self._call, self._begin)
+        self._leave_if_done()
+
+    def on_half_close(self) -> None: ...
+
+    def _begin(self) -> None:
+        self._snapshot = self._sender.begin_snapshot(self._call)
+        if self._snapshot is not None:
+            self._start(self._snapshot)
+
+    def _start(self, snapshot: SnapshotReader) -> None:
+        raise NotImplementedError
+
+    def _send(self, data: bytes, size_bytes: int) -> bool:
+        """Send the next bytes of a file of this size. Returns whether the stream is still writable."""
+        is_writable = True
+        for start in range(0, len(data), BLOB_BYTES):
+            blob = data[start : start + BLOB_BYTES]
+            self._sent_bytes += len(blob)
+            is_writable = self._sender.send_blob(self._call, blob, size_bytes - self._sent_bytes)
+        return is_writable
+
+    def _end_snapshot(self) -> None:
+        if self._snapshot is not None:
+            self._sender.end_snapshot(self._snapshot)
+            self._snapshot = None
+        self._leave_if_done()
+
+    def _leave_if_done(self) -> None:
+        if self._ticket is not None and self._is_closed and self._snapshot is None:
+            self._ticket.release()

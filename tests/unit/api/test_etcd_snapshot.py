@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from raftkv.api.grpc import etcd_snapshot, snapshot, snapshot_sender
+from raftkv.api.grpc import etcd_snapshot, snapshot_sender
 from raftkv.api.grpc.snapshot import Snapshots
 from raftkv.api.grpc.snapshot_sender import MAX_PROCESSES, SnapshotSender
 from raftkv.fair_queue import FairQueue
@@ -289,8 +289,7 @@ async def test_slow_snapshot_is_logged(
 ) -> None:
     """MT-15."""
     clock = iter((100.0, 100.0 + took_s))
-    for module in (snapshot, etcd_snapshot, snapshot_sender):
-        monkeypatch.setattr(module, "perf_counter", lambda: next(clock))
+    monkeypatch.setattr(snapshot_sender, "perf_counter", lambda: next(clock))
     caplog.set_level(logging.WARNING)
     call = Caller(service)
     await until(lambda: call.finished or call.failure)
