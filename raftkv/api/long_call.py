@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import operator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from raftkv.api.errors import reject, reject_if_corrupt, status_of
+from raftkv.scheduler import Signal
 from raftkv.server.errors import TooManyRequests
 from raftkv.state.apply.errors import TooManyRanges
 from raftkv.state.mvcc import MvccError
 from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
 
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job, Scheduler
@@ -31,6 +32,21 @@ def run_for(call: Call, work: Callable[[], None]) -> None:
         work()
     else:
         call.flow.run(operator.call, work)
+
+
+def called_back(start: Callable[[Callable[..., None]], object]) -> Generator[Signal, None, tuple[Any, ...]]:
+    """Lets a job wait for a callback. `start` gets it, and may call it at once. Returns its arguments."""
+    calls: list[tuple[Any, ...]] = []
+    signal = Signal()
+
+    def callback(*arguments: Any) -> None:
+        calls.append(arguments)
+        signal.notify()
+
+    start(callback)
+    if not calls:
+        yield signal
+    return calls[0]
 
 
 def rejecting(call: Call, job: Job) -> Job:

@@ -10,11 +10,12 @@ import logging
 from collections import deque
 from collections.abc import Callable, Generator, Mapping
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from raftkv.api.errors import TOO_MANY_REQUESTS, status_of
 from raftkv.api.gateway.values import MalformedJSON, next_value
 from raftkv.api.identity import token_in
+from raftkv.api.long_call import called_back
 from raftkv.fair_queue import FairQueue
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.protocol import message_too_large
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import StreamHandler, StreamReceiver
     from raftkv.scheduler import Job, Scheduler
     from raftkv.server.security.authenticator import Authenticator
-    from raftkv.state.auth import AuthStore
+    from raftkv.state.auth import AuthStore, Identity
 
 _log = logging.getLogger(__name__)
 
@@ -81,24 +82,13 @@ class RequestParser:
         """For a text of this size, before it is parsed. The handler checks permissions later."""
         if size <= MAX_ANONYMOUS_CHARS or not self._auth.enabled:
             return
-        found: list[Any] = []
-        identified = Signal()
-
-        def on_identified(_context: None, result: object) -> None:
-            found.append(result)
-            identified.notify()
-
-        token = token_in(metadata.get)
-        if token is None:
-            found.append(NO_IDENTITY)
-        else:
-            self._authenticator.identify(token, on_identified, None, exchange)
-        if not found:
-            yield identified
-        if isinstance(found[0], Exception):
-            raise RpcError(*status_of(found[0]))
+        found: Identity | Exception = NO_IDENTITY
+        if (token := token_in(metadata.get)) is not None:
+            _, found = yield from called_back(lambda then: self._authenticator.identify(token, then, None, exchange))
+        if isinstance(found, Exception):
+            raise RpcError(*status_of(found))
         try:
-            self._auth.check_authenticated(found[0])
+            self._auth.check_authenticated(found)
         except AuthError as rejection:
             raise RpcError(*status_of(rejection)) from None
 

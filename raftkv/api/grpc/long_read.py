@@ -13,6 +13,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from raftkv.api.errors import Status, reject
+from raftkv.api.long_call import called_back
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
@@ -177,16 +178,7 @@ class LongRead:
 
     def authorise_again(self) -> Job:
         """After a wait, in which permissions may have changed. A rejection ends the call, and with it the job."""
-        is_allowed, decided = False, Signal()
-
-        def allow(_argument: None) -> None:
-            nonlocal is_allowed
-            is_allowed = True
-            decided.notify()
-
-        self.context.authorise(self.call, self.check, allow, None)
-        if not is_allowed:
-            yield decided
+        yield from called_back(lambda allow: self.context.authorise(self.call, self.check, allow, None))
 
     def is_still_permitted(self) -> bool:
         """False: permissions have changed during the read, and the call is rejected."""

@@ -6,12 +6,13 @@ it happens first, in steps: its response is measured, and waits for a share of t
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api import errors
 from raftkv.api.errors import reject
 from raftkv.api.grpc.long_read import wait_for
-from raftkv.api.long_call import start_unary
+from raftkv.api.long_call import called_back, start_unary
 from raftkv.api.txn_check import TxnSummary
 from raftkv.fair_queue import FairQueue
 from raftkv.observability.limit_hits import HITS, Limit
@@ -147,25 +148,13 @@ class Writes:
             reject(call, errors.TXN_SCANS_TOO_MUCH)
             return None
         if summary.deletes_interval or summary.returned_keys:
-            yield from self._authorise(call, kind, message)
+            # Apply checks permissions again. But a caller without them must not have data measured, or raise an alarm.
+            # A rejection ends the call, and with it the job.
+            yield from called_back(partial(self._context.authorise_write, call, kind, message))
         if not summary.returned_keys:
             return 0
         size = ResponseSize(store, read, self._parts.budget.max_txn_bytes(can_wait=True), MAX_REPLY_BYTES)
         return (yield from size.of_txn(txn))
-
-    def _authorise(self, call: Call, kind: int, message: bytes) -> Job:
-        """Apply checks permissions again. But a caller without them must not have data measured, or raise an alarm. A
-        rejection ends the call, and with it the job."""
-        allowed: list[None] = []
-        decided = Signal()
-
-        def allow() -> None:
-            allowed.append(None)
-            decided.notify()
-
-        self._context.authorise_write(call, kind, message, allow)
-        if not allowed:
-            yield decided
 
     def _propose(self, call: Call, kind: int, message: bytes, summary: TxnSummary, size_bytes: int) -> Job:
         if summary.deletes_interval and not self._context.has_space_to_delete(call, kind, message):

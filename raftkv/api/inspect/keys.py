@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import EMPTY_KEY, TOO_MANY_REQUESTS, reject
 from raftkv.api.inspect.task import reply_if_permitted, start_inspection
+from raftkv.api.long_call import called_back
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
 from raftkv.fair_queue import FairQueue
 from raftkv.pb import inspect_pb2, kv_pb2
-from raftkv.scheduler import Signal
 from raftkv.state.mvcc import times
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.records import event_at, revisions_of
@@ -131,10 +131,7 @@ class Keys:
         decoding = self._loop.run_in_executor(None, _decoded, kv, request.show_secrets)
         slot = held.pop_all()  # the thread keeps it, even if the call is cancelled
         decoding.add_done_callback(lambda _: slot.close())
-        decoded = Signal()
-        decoding.add_done_callback(lambda _: decoded.notify())
-        if not decoding.done():
-            yield decoded
+        yield from called_back(decoding.add_done_callback)
         reply_if_permitted(self._context, call, decoding.result())
 
 
