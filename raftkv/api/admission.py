@@ -7,7 +7,6 @@ attribute reads and the parsing.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -315,7 +314,7 @@ class _IdentifiedStream:
     Whether authentication is enabled is checked when the request arrives: the stream may have been opened long before.
     """
 
-    __slots__ = ("_call", "_context", "_has_access", "_held", "_receiver")
+    __slots__ = ("_call", "_context", "_has_access", "_is_half_closed", "_is_identifying", "_receiver")
 
     def __init__(
         self,
@@ -328,33 +327,31 @@ class _IdentifiedStream:
         self._call = call
         self._has_access = has_access
         self._receiver = receiver
-        self._held: deque[Callable[[], None]] | None = None
-        """Events that arrived while the caller was being identified: at most the half-close."""
+        self._is_identifying = self._is_half_closed = False
 
     def on_message(self, message: bytes) -> None:
         if not self._context.auth.enabled:
             self._receiver.on_message(message)
             return
-        self._held = deque()
+        self._is_identifying = True
         self._context.identify(self._call, self._on_identified, message)
 
     def _on_identified(self, message: bytes, found: Identity | Exception) -> None:
-        held, self._held = self._held, None
-        if held is None:
+        if not self._is_identifying:
             return  # the stream is closed
+        self._is_identifying = False
         if self._has_access(message, found):
             self._receiver.on_message(message)
-            for each in held:
-                each()
+            if self._is_half_closed:
+                self._receiver.on_half_close()
 
     def on_half_close(self) -> None:
-        if self._held is None:
+        self._is_half_closed = True
+        if not self._is_identifying:
             self._receiver.on_half_close()
-        else:
-            self._held.append(self._receiver.on_half_close)
 
     def on_closed(self) -> None:
-        self._held = None
+        self._is_identifying = False
         self._receiver.on_closed()
 
     def on_writable(self) -> None:

@@ -120,7 +120,7 @@ class Services:
             config.quota_backend_bytes,
             partial(node.conditions.why_not, attrgetter("streams")),
         )
-        inspect = Inspect(context, node, status.status, metrics)
+        inspect = Inspect(context, node, status.response, metrics)
         self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
         """What the peer URLs serve."""
         services: list[Handlers] = [

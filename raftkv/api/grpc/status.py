@@ -50,6 +50,9 @@ class Status:
         return {"etcdserverpb.Maintenance/Status": self.status}
 
     def status(self, call: Call, _request: rpc_pb2.StatusRequest, _message: bytes) -> None:
+        call.reply(self.response())
+
+    def response(self) -> bytes:
         response = rpc_pb2.StatusResponse(
             version=ETCD_VERSION,
             dbSize=self._backend.size_bytes,
@@ -64,7 +67,7 @@ class Status:
             dbSizeQuota=self._quota_bytes,
             downgradeInfo=rpc_pb2.DowngradeInfo(),
         )
-        call.reply(self._context.header_now() + response.SerializeToString())
+        return self._context.header_now() + response.SerializeToString()
 
     def _errors(self) -> list[str]:
         errors = [] if self._member.leader_id else [NO_LEADER.text]

@@ -443,7 +443,7 @@ class WatchStream:
         revocations = self._revocations
         denied: list[tuple[Watcher, Status]] = []
         for count, watcher in enumerate(list(self._ids.values()), 1):
-            key, range_end = _range_of(watcher)
+            key, range_end = range_of(watcher)
             if (status := self._denial(key, range_end)) is not None:
                 denied.append((watcher, status))
             if count % WATCHERS_PER_STEP == 0:
@@ -484,7 +484,7 @@ class WatchStream:
         if not isinstance(call, ObservedCall):
             respond()
             return
-        key, range_end = _range_of(watcher)
+        key, range_end = range_of(watcher)
         request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=key, range_end=range_end))
         latest, call.message = call.message, request.SerializeToString()
         respond()
@@ -583,7 +583,7 @@ class WatchStream:
             self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=watch_id))
 
 
-def _range_of(watcher: Watcher) -> tuple[bytes, bytes]:
+def range_of(watcher: Watcher) -> tuple[bytes, bytes]:
     """The watcher's key and range_end, as in a request."""
     key, end = watcher.interval
     return key, b"" if end == key + b"\x00" else end or b"\x00"

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import status_of
+from raftkv.api.grpc.status import NO_QUOTA
 from raftkv.api.http.offline import repair_readers, serving_readers
 from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
@@ -44,9 +45,6 @@ Series = Iterable[tuple[Labels, float]]
 
 TYPES: Final = {MethodKind.UNARY: "unary", MethodKind.SERVER_STREAM: "server_stream", MethodKind.BIDI: "bidi_stream"}
 """The values of the label grpc_type."""
-
-NO_QUOTA: Final = -1
-"""etcd shows this value when there is no quota."""
 
 MAX_ALARMS: Final = 64
 """Exported series. A client can raise an alarm for any member id, so those of real members come first."""

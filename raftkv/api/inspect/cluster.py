@@ -36,7 +36,7 @@ from raftkv.server.repair import history
 from raftkv.server.timeline.events import Events, merged
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, Handler
+    from raftkv.api.context import ApiContext
     from raftkv.api.inspect.relay import Relay
     from raftkv.rpc.service import Call
     from raftkv.state.membership import Members
@@ -92,13 +92,13 @@ class ClusterCheck:
         cluster_id: int,
         members: Members,
         relay: Relay,
-        status: Handler,
+        status: Callable[[], bytes],
         page: Callable[[], dict[str, Any]],
         settings: Callable[[], bytes],
         metrics: MetricsExcerpt,
         events: Events,
     ) -> None:
-        """`status`: the handler of Maintenance.Status. `page`: /raftkv/member. `settings`: a SettingsResponse."""
+        """`status`: a StatusResponse. `page`: /raftkv/member. `settings`: a SettingsResponse."""
         self._context = context
         self._own_id = own_id
         self._cluster_id = cluster_id
@@ -119,10 +119,8 @@ class ClusterCheck:
         call.reply(self._local_report())
 
     def _local_report(self) -> bytes:
-        status = _Reply()
-        self._status(status, rpc_pb2.StatusRequest(), b"")  # type: ignore[arg-type]  # it only replies
         return peer_pb2.ReportResponse(
-            status=status.message,
+            status=self._status(),
             metrics=self._metrics(FAMILIES),
             page=json.dumps(self._page()),
             settings=self._settings(),
@@ -209,15 +207,6 @@ class ClusterCheck:
             if {"trusted-ca-file", "client-cert-auth"} & set(settings or ()):
                 flags += ["--cert=CERT-FILE", "--key=KEY-FILE"]
         return Caller(flags=(*flags, *login))
-
-
-class _Reply:
-    """Captures the response of a handler."""
-
-    message = b""
-
-    def reply(self, message: bytes) -> None:
-        self.message = message
 
 
 def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:

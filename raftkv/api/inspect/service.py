@@ -19,7 +19,9 @@ from raftkv.api.inspect.watchers import Watchers
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, Handler, Handlers
+    from collections.abc import Callable
+
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.server import Node
 
 _SAMPLES: Final = "Samples"
@@ -28,8 +30,8 @@ _REQUESTS: Final = "Requests"
 
 
 class Inspect:
-    def __init__(self, context: ApiContext, node: Node, status: Handler, metrics: MetricsExcerpt) -> None:
-        """`status`: the handler of Maintenance.Status."""
+    def __init__(self, context: ApiContext, node: Node, status: Callable[[], bytes], metrics: MetricsExcerpt) -> None:
+        """`status`: returns the response of Maintenance.Status."""
         own_id, members, scheduler = node.member_id, node.members, node.scheduler
         relay = Relay(own_id, node.peer_manager.links, node.peer_service.is_repairing)
         settings = Settings(context, node.config.shared)

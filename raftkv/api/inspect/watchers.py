@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.grpc.watch import WatchStream
+from raftkv.api.grpc.watch import WatchStream, range_of
 from raftkv.api.inspect.task import encode_in_steps, start_inspection
 from raftkv.pb import inspect_pb2
 
@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
 
 WATCHERS_PER_STEP: Final = 1000
-_END: Final = b"\x00"
-"""As range_end: every key from the first one on."""
 
 
 class Watchers:
@@ -54,14 +52,13 @@ class Watchers:
 
 def _encode(found: tuple[tuple[int, int], Call, Watcher]) -> bytes:
     (revisions_behind, queued_bytes), client, watcher = found
-    first, end = watcher.interval
-    is_single = end == first + b"\x00"
+    key, range_end = range_of(watcher)
     described = inspect_pb2.Watcher(
         address=client.peer,
         user=client.identity.user if client.identity is not None else "",
         certificate=client.tls_common_name or "",
-        key=first,
-        range_end=b"" if is_single else _END if end is None else end,
+        key=key,
+        range_end=range_end,
         revisions_behind=revisions_behind,
         queued_bytes=queued_bytes,
     )

@@ -129,12 +129,9 @@ class RotatingFile(LogFile):
                 return path
             when += timedelta(milliseconds=1)
 
-    def backups(self) -> list[Path]:
-        return backups_of(self._path)
-
     def _clean_up(self) -> None:
         try:
-            keep = self.backups()
+            keep = backups_of(self._path)
             if self._rotation.max_backups:
                 first_kept = max(0, len(keep) - self._rotation.max_backups)
                 for path in keep[:first_kept]:

@@ -71,7 +71,7 @@ def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
         8,
         members,  # it only iterates over them
         relay,
-        lambda call, _request, _message: call.reply(raw(status_of(OWN))),
+        lambda: raw(status_of(OWN)),
         dict,
         lambda: settings_of({}),
         lambda _families: 'raftkv_build_info{version="1.0"} 1\n',

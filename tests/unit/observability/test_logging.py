@@ -15,7 +15,7 @@ import pytest
 
 from raftkv.config import LogConfig, LogRotation
 from raftkv.errors import StartError
-from raftkv.observability.logging.files import LogFile, RotatingFile
+from raftkv.observability.logging.files import LogFile, RotatingFile, backups_of
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter, setup, teardown, wants_colour
 
 
@@ -260,12 +260,12 @@ def test_full_file_is_rotated(tmp_path: Path) -> None:
     file = tmp_path / "raftkv.log"
     handler = fill(file, rotation(), 3)
     handler.close()
-    assert [path.read_text() for path in handler.backups()] == [
+    assert [path.read_text() for path in backups_of(file)] == [
         "line 00000000000000\n",
         "line 00000000000001\n",
     ]
     assert file.read_text() == "line 00000000000002\n"
-    assert all(path.name.startswith("raftkv-") and path.suffix == ".log" for path in handler.backups())
+    assert all(path.name.startswith("raftkv-") and path.suffix == ".log" for path in backups_of(file))
 
 
 def test_size_is_kept_across_restarts(tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ def test_size_is_kept_across_restarts(tmp_path: Path) -> None:
     fill(file, rotation(), 1).close()
     handler = fill(file, rotation(), 1)
     handler.close()
-    assert len(handler.backups()) == 1
+    assert len(backups_of(file)) == 1
 
 
 def test_excess_backups_are_deleted(tmp_path: Path) -> None:
@@ -284,7 +284,7 @@ def test_excess_backups_are_deleted(tmp_path: Path) -> None:
     handler.close()
     handler = fill(file, rotation(max_backups=2), 1)
     handler.close()
-    assert [path.read_text() for path in handler.backups()] == [
+    assert [path.read_text() for path in backups_of(file)] == [
         "line 00000000000004\n",
         "line 00000000000005\n",
     ]
@@ -295,18 +295,18 @@ def test_old_backups_are_deleted(tmp_path: Path) -> None:
     file = tmp_path / "raftkv.log"
     handler = fill(file, rotation(), 3)
     handler.close()
-    old = handler.backups()[0]
+    old = backups_of(file)[0]
     os.utime(old, (time.time() - 2 * 86_400 - 60,) * 2)
     handler = fill(file, rotation(max_age_days=2, local_time=True), 1)
     handler.close()
-    assert len(handler.backups()) == 2
+    assert len(backups_of(file)) == 2
     assert not old.exists()
 
 
 def test_backups_are_compressed(tmp_path: Path) -> None:
     handler = fill(tmp_path / "raftkv.log", rotation(compress=True), 2)
     handler.close()
-    (backup,) = handler.backups()
+    (backup,) = backups_of(tmp_path / "raftkv.log")
     assert backup.name.endswith(".log.gz")
     assert gzip.decompress(backup.read_bytes()) == b"line 00000000000000\n"
 
@@ -325,7 +325,7 @@ def test_failed_rename_loses_no_line(tmp_path: Path, monkeypatch: pytest.MonkeyP
         handler.write(b"line %014d\n" % 1)
     handler.write(b"line %014d\n" % 2)
     handler.close()
-    text = file.read_text() + "".join(path.read_text() for path in handler.backups())
+    text = file.read_text() + "".join(path.read_text() for path in backups_of(file))
     assert "line 00000000000001" in text
     assert "line 00000000000002" in text
 
@@ -337,4 +337,4 @@ def test_rotation_keeps_file_permissions(tmp_path: Path) -> None:
     file.chmod(0o600)
     handler.write(b"line %014d\n" % 1)
     handler.close()
-    assert [each.stat().st_mode & 0o777 for each in (file, *handler.backups())] == [0o600, 0o600]
+    assert [each.stat().st_mode & 0o777 for each in (file, *backups_of(file))] == [0o600, 0o600]
