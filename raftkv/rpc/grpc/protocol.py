@@ -12,6 +12,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final
+from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.http2.headers import literal, literal_indexed_name
@@ -22,6 +23,8 @@ PREFIX_BYTES: Final = 5
 
 MAX_TIMEOUT_DIGITS: Final = 8
 _UNIT_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+
+_UNQUOTED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 CONTENT_TYPE: Final = b"application/grpc"
 ACCEPT_ENCODING: Final = b"identity,gzip"
@@ -53,26 +56,12 @@ def percent_encode(text: str) -> bytes:
     raw = text.encode("utf-8", "replace")
     if raw.isascii() and b"%" not in raw and text.isprintable():
         return raw
-    return b"".join(_PERCENT[octet] for octet in raw)
-
-
-_PERCENT: Final = [
-    bytes((octet,)) if 0x20 <= octet <= 0x7E and octet != 0x25 else b"%%%02X" % octet for octet in range(256)
-]
+    return quote_from_bytes(raw, _UNQUOTED).encode()
 
 
 def percent_decode(value: bytes) -> str:
     """The inverse. Invalid sequences are kept as they are, because the text is for people."""
-    if b"%" not in value:
-        return value.decode("utf-8", "replace")
-    head, *rest = value.split(b"%")
-    out = [head]
-    for part in rest:
-        try:
-            out.append(bytes.fromhex(part[:2].decode("ascii")) + part[2:] if len(part) >= 2 else b"%" + part)
-        except ValueError:
-            out.append(b"%" + part)
-    return b"".join(out).decode("utf-8", "replace")
+    return unquote_to_bytes(value).decode("utf-8", "replace")
 
 
 def parse_timeout(value: bytes, max_digits: int = MAX_TIMEOUT_DIGITS) -> float:
