@@ -56,9 +56,12 @@ class Channel:
     the connection was lost.
 
     With `tls` the connection is TLS, and the server's certificate must be for `server_hostname`, or else for `host`.
-    `max_message_bytes` bounds a response. `state_changed` is called with each new state. `allow_stale`: if `host`
-    does not resolve, its last address is used. Then the caller must verify whom it has reached.
+    `allow_stale`: if `host` does not resolve, its last address is used. Then the caller must verify whom it has
+    reached.
     """
+
+    max_message_bytes: Final = 2**31 - 1
+    """Of a response."""
 
     def __init__(
         self,
@@ -70,16 +73,12 @@ class Channel:
         tls: Tls | None = None,
         allow_stale: bool = False,
         server_hostname: str | None = None,
-        authority: str | None = None,
         user_agent: str = "raftkv",
         limits: Limits = CHANNEL_LIMITS,
-        max_message_bytes: int = 2**31 - 1,
-        stats: Stats | None = None,
         connect_timeout_s: float = 5.0,
         backoff_first_s: float = 0.1,
         backoff_max_s: float = 3.0,
         max_pending: int = MAX_PENDING_CALLS,
-        state_changed: Callable[[ChannelState], None] | None = None,
     ) -> None:
         self._loop: Final = loop
         self._host: Final = host
@@ -89,27 +88,25 @@ class Channel:
         self._allow_stale: Final = allow_stale
         self._server_hostname: Final = server_hostname or host or "localhost"
         self.limits: Final = limits
-        self.max_message_bytes: Final = max_message_bytes
-        self.stats: Final = stats if stats is not None else Stats()
+        self.stats: Final = Stats()
         self.deadlines: Final = Deadlines(self._request_sweep)
         self._connect_timeout_s: Final = connect_timeout_s
         self._backoff_first_s: Final = backoff_first_s
         self._backoff_max_s: Final = backoff_max_s
         self._max_pending: Final = max_pending
         self._backoff_s = backoff_first_s
-        self._state_changed = state_changed
         self.on_stream_limit: Callable[[int], None] | None = None
         """Called with the number of open streams that the server allows, before waiting calls start."""
-        self._state = ChannelState.IDLE
-        self._failure = ""
-        """Why the last connection attempt failed."""
+        self.state = ChannelState.IDLE
+        self.failure = ""
+        """Why the last connection attempt failed. Empty if it succeeded."""
         self.cause = Cause.NONE
         """The same for programs."""
         self.refused = False
         """The last connection attempt found the host, but nothing listening there. A TCP proxy shows that by
         accepting the connection, and closing it before the handshake is complete."""
         self._target: Final = path or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
-        authority = authority or ("localhost" if path else self._target)
+        authority = "localhost" if path else self._target
         self._heads: Final = RequestHeads(authority, user_agent, is_tls=tls is not None)
         self._pending: deque[ClientCall] = deque()
         self._protocol: _ClientProtocol | None = None
@@ -123,18 +120,9 @@ class Channel:
         """The TLS handshake of the connection that is being set up."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
 
-    @property
-    def state(self) -> ChannelState:
-        return self._state
-
-    @property
-    def failure(self) -> str:
-        """Why the last connection attempt failed. Empty if it succeeded."""
-        return self._failure
-
     def connect(self) -> None:
         """Connect now rather than at the first call. No effect while connecting, ready or backing off."""
-        if self._state is ChannelState.IDLE:
+        if self.state is ChannelState.IDLE:
             self._connect()
 
     async def look_up(self) -> None:
@@ -207,9 +195,9 @@ class Channel:
 
     def close(self) -> None:
         """Fail every call with CANCELLED and close the connection."""
-        if self._state is ChannelState.CLOSED:
+        if self.state is ChannelState.CLOSED:
             return
-        self._set_state(ChannelState.CLOSED)
+        self.state = ChannelState.CLOSED
         for timer in self._timers.values():
             timer.cancel()
         if self._connecting is not None:
@@ -229,7 +217,7 @@ class Channel:
             call.tick = self.deadlines.add(call, call.deadline, now)
         protocol = self._protocol
         if (
-            self._state is ChannelState.READY
+            self.state is ChannelState.READY
             and protocol is not None
             and not self._pending
             and protocol.connection.usable
@@ -243,25 +231,25 @@ class Channel:
         connection.open(call, self._heads.block(connection.writer, call.path, call.metadata, timeout_s))
 
     def _wait_for_connection(self, call: ClientCall) -> None:
-        if self._state in (ChannelState.BACKING_OFF, ChannelState.CLOSED) or len(self._pending) >= self._max_pending:
-            closed = self._state is ChannelState.CLOSED
+        if self.state in (ChannelState.BACKING_OFF, ChannelState.CLOSED) or len(self._pending) >= self._max_pending:
+            closed = self.state is ChannelState.CLOSED
             code = Code.CANCELLED if closed else Code.UNAVAILABLE
             text = TEXT_CLOSING if closed else self._unavailable_text()
             self._loop.call_soon(call.fail_unsent, code, text, Cause.NONE if closed else self.cause)
             return
         self._pending.append(call)
-        if self._protocol is not None and self._state is ChannelState.READY and not self._protocol.connection.usable:
+        if self._protocol is not None and self.state is ChannelState.READY and not self._protocol.connection.usable:
             self.leave(self._protocol)
-        if self._state is ChannelState.IDLE:
+        if self.state is ChannelState.IDLE:
             self._connect()
 
     def _unavailable_text(self) -> str:
-        return not_sent(self._failure or "too many pending calls")
+        return not_sent(self.failure or "too many pending calls")
 
     def _start_pending(self) -> None:
         """Start waiting calls in order, as many as the server allows."""
         protocol = self._protocol
-        while self._pending and protocol is not None and self._state is ChannelState.READY:
+        while self._pending and protocol is not None and self.state is ChannelState.READY:
             if self._pending[0].done:  # cancelled or expired while it waited
                 self._pending.popleft()
                 continue
@@ -290,7 +278,7 @@ class Channel:
 
     def _connect(self) -> None:
         self.refused = False
-        self._set_state(ChannelState.CONNECTING)
+        self.state = ChannelState.CONNECTING
         self._timers["connect"] = self._loop.call_later(self._connect_timeout_s, self._on_connect_timeout)
         make = self._make_protocol if self._tls is None else self._make_layer
         connecting: Coroutine[Any, Any, object]
@@ -349,18 +337,18 @@ class Channel:
 
     def _on_failure(self, text: str, cause: Cause) -> None:
         """The connection attempt failed. Back off exponentially, and fail calls in the meantime."""
-        if self._state is not ChannelState.CONNECTING:
+        if self.state is not ChannelState.CONNECTING:
             return
         self._timers.pop("connect").cancel()
-        self._failure, self.cause = f"connecting to {self._target}: {text}", cause
-        self._set_state(ChannelState.BACKING_OFF)
+        self.failure, self.cause = f"connecting to {self._target}: {text}", cause
+        self.state = ChannelState.BACKING_OFF
         self._abort_handshake()
         if self._protocol is not None:
             protocol, self._protocol = self._protocol, None
             protocol.close()
         wait_s = self._backoff_s * random.uniform(0.8, 1.2)
         self._backoff_s = min(self._backoff_s * 1.6, self._backoff_max_s)
-        self._timers["backoff"] = self._loop.call_later(wait_s, self._set_state, ChannelState.IDLE)
+        self._timers["backoff"] = self._loop.call_later(wait_s, self._end_backoff)
         self._fail_pending(Code.UNAVAILABLE, self._unavailable_text(), cause)
 
     def _abort_handshake(self) -> None:
@@ -368,17 +356,14 @@ class Channel:
         if layer is not None:
             layer.reject("connection attempt aborted")
 
-    def _set_state(self, state: ChannelState) -> None:
-        if self._state is not state:
-            self._state = state
-            if self._state_changed is not None:
-                self._state_changed(state)
+    def _end_backoff(self) -> None:
+        self.state = ChannelState.IDLE
 
     # --- called by protocols
 
     def on_open(self, protocol: _ClientProtocol) -> bool:
         """False: the channel no longer wants this connection."""
-        if self._state is not ChannelState.CONNECTING:
+        if self.state is not ChannelState.CONNECTING:
             return False
         self._protocol = protocol
         self._protocols[protocol] = None
@@ -386,11 +371,11 @@ class Channel:
 
     def on_ready(self, protocol: _ClientProtocol) -> None:
         """The server's first SETTINGS have arrived, or later ones that may allow more streams."""
-        if self._protocol is protocol and self._state is ChannelState.CONNECTING:
+        if self._protocol is protocol and self.state is ChannelState.CONNECTING:
             self._timers.pop("connect").cancel()
             self._backoff_s = self._backoff_first_s
-            self._failure, self.cause = "", Cause.NONE
-            self._set_state(ChannelState.READY)
+            self.failure, self.cause = "", Cause.NONE
+            self.state = ChannelState.READY
             if "housekeeping" not in self._timers:
                 self._on_housekeeping()
         if self._protocol is protocol and self.on_stream_limit is not None:
@@ -401,12 +386,12 @@ class Channel:
         """Start no new calls on this connection. The next call, or one that waits, opens another connection."""
         if self._protocol is not protocol:
             return
-        if self._state is ChannelState.CONNECTING:
+        if self.state is ChannelState.CONNECTING:
             self._on_failure(why, cause)
             return
         self._protocol = None
-        if self._state is ChannelState.READY:
-            self._set_state(ChannelState.IDLE)
+        if self.state is ChannelState.READY:
+            self.state = ChannelState.IDLE
             if self._pending:
                 self._connect()
 
@@ -416,7 +401,7 @@ class Channel:
             # A server rejects a client's certificate only after the client has finished its part of the handshake.
             self.leave(protocol, f"TLS: {(exc.reason or str(exc)).lower().replace('_', ' ')}", cause_of(exc))
             return
-        if self._protocol is protocol and self._state is ChannelState.CONNECTING:
+        if self._protocol is protocol and self.state is ChannelState.CONNECTING:
             self.refused = self._tls is None  # otherwise the server itself has completed the TLS handshake
         self.leave(protocol)
 

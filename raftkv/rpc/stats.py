@@ -20,10 +20,9 @@ OTHER_VERSION: Final = "other"
 class MethodStats:
     """Counters of one method, for clients of one version. `handled[code]` is indexed by gRPC status code."""
 
-    __slots__ = ("client_version", "durations", "handled", "path", "received", "sent", "started")
+    __slots__ = ("client_version", "durations", "handled", "received", "sent", "started")
 
-    def __init__(self, path: str, client_version: str = UNKNOWN_VERSION, durations: Histogram | None = None) -> None:
-        self.path = path
+    def __init__(self, client_version: str = UNKNOWN_VERSION, durations: Histogram | None = None) -> None:
         self.client_version = client_version
         self.durations = durations
         """Seconds from a call's head to its status. None if durations are not measured."""
@@ -46,8 +45,6 @@ class Stats:
         "connections_refused",
         "duration_bounds",
         "floods",
-        "goaways_received",
-        "goaways_sent",
         "handler_errors",
         "handshake_timeouts",
         "http_bodies_rejected",
@@ -81,8 +78,6 @@ class Stats:
         """Rejected because of their head: unknown method or encoding, malformed timeout."""
         self.streams_reset_by_peer = 0
         self.streams_reset_by_us = 0
-        self.goaways_sent = 0
-        self.goaways_received = 0
         self.protocol_errors = 0
         """Connections closed because the peer violated HTTP/2 or HPACK."""
         self.floods = 0
@@ -118,7 +113,7 @@ class Stats:
         found = methods.get(path)
         if found is None:
             durations = Histogram(self.duration_bounds) if self.duration_bounds else None
-            found = methods[path] = MethodStats(path.decode(), version, durations)
+            found = methods[path] = MethodStats(version, durations)
         return found
 
 

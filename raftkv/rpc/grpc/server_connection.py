@@ -100,7 +100,6 @@ class ServerConnection(Http2Connection[ServerStream]):
         if self._drain_started_at is not None or self.closing or self.closed:
             return
         self.now = self._drain_started_at = now
-        self.stats.goaways_sent += 1
         self.outbox.control(frames.goaway(frames.MAX_STREAM_ID, ErrorCode.NO_ERROR, b"server is shutting down"))
         self.outbox.control(frames.ping(_DRAIN_PING, ack=False))
 

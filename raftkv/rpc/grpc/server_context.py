@@ -64,7 +64,7 @@ class CallHead:
         return self._metadata.get(key)
 
 
-_NO_STATS: Final = MethodStats("")
+_NO_STATS: Final = MethodStats()
 """Discards the counts of calls for paths that are not served: Stats.calls_rejected counts those."""
 
 

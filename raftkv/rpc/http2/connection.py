@@ -332,7 +332,6 @@ class Http2Connection(Generic[S]):
             import logging  # slow to load, and a client that works does not need it
 
             logging.getLogger(__name__).info("closing HTTP/2 connection after protocol error", extra={"kv": fields})
-        self.stats.goaways_sent += 1
         self.outbox.control(frames.goaway(self.last_peer_stream, code, text.encode()))
         self._disconnect_streams(f"connection closed: {text}")
 
@@ -622,7 +621,6 @@ class Http2Connection(Generic[S]):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
         if len(payload) < 8:
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY is shorter than eight bytes")
-        self.stats.goaways_received += 1
         self.peer_gone = True
         last_stream_id = int.from_bytes(payload[:4], "big") & 0x7FFFFFFF
         self._on_goaway(last_stream_id, int.from_bytes(payload[4:8], "big"), payload[8:])

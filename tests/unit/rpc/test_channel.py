@@ -200,14 +200,13 @@ async def test_receiver_applies_backpressure(channel: Channel) -> None:
 
 async def test_connection_refused() -> None:
     sock, port = bound_socket()  # not listening
-    states: list[ChannelState] = []
-    channel = Channel(asyncio.get_running_loop(), "127.0.0.1", port, state_changed=states.append, backoff_first_s=0.02)
+    channel = Channel(asyncio.get_running_loop(), "127.0.0.1", port, backoff_first_s=PATIENCE_S)
     for _ in range(2):
         with pytest.raises(RpcError) as caught:
             await channel.unary_future(UNARY, b"")
         assert caught.value.code is Code.UNAVAILABLE
         assert caught.value.text.startswith("there is no connection available")
-    assert states[:2] == [ChannelState.CONNECTING, ChannelState.BACKING_OFF]
+    assert channel.state is ChannelState.BACKING_OFF
     channel.close()
     with pytest.raises(RpcError) as caught:
         await channel.unary_future(UNARY, b"")

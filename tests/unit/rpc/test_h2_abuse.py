@@ -294,7 +294,7 @@ def test_slow_loris(sent: bytes) -> None:
     peer.connection.on_tick(peer.now + 9)
     assert not peer.connection.closing
     peer.connection.on_tick(peer.now + 11)
-    assert (peer.stats.handshake_timeouts, peer.stats.goaways_sent) == (1, 1)
+    assert (peer.stats.handshake_timeouts, peer.connection.closing) == (1, True)
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from raftkv.rpc.channel import Channel
+from raftkv.rpc.channel import Channel, ChannelState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpcio import tls as grpcio_tls
 from raftkv.rpc.http2.frames import PREFACE
@@ -745,7 +745,7 @@ async def test_draining_sends_goaway_finishes_calls_and_closes_the_session(
             held = channel.unary_future(b"/test.Echo/Hold", b"x", PATIENCE_S)
             await until(lambda: bool(server.service.held))
             drained = server.listener.drain()
-            await until(lambda: channel.stats.goaways_received > 0)
+            await until(lambda: channel.state is ChannelState.IDLE)
             assert not held.done()
             call, message = server.service.held.pop()
             call.reply(message)
