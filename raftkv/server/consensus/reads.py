@@ -159,8 +159,8 @@ class Reads:
         gone: list[Waiter] = []
         left: list[tuple[int, list[Waiter]]] = []
         for index, reads in self._ready_at:
-            gone += [each for each in reads if _is_abandoned(each[1])]
-            waiting = [each for each in reads if not _is_abandoned(each[1])]
+            gone += [each for each in reads if is_abandoned(each[1])]
+            waiting = [each for each in reads if not is_abandoned(each[1])]
             if waiting:
                 left.append((index, waiting))
         self._ready_at = left
@@ -179,8 +179,3 @@ class Reads:
     def _fail(reads: list[Waiter], error: NodeError) -> None:
         for read, context in reads:
             read(context, error)
-
-
-def _is_abandoned(context: object) -> bool:
-    """Whether the client is gone, or its deadline has passed. `context` is its call, or a tuple that starts with it."""
-    return is_abandoned(context[0] if isinstance(context, tuple) else context)

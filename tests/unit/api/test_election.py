@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from raftkv.pb import election_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.consensus.reads import _is_abandoned
+from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import Kind
 from tests.support.examples import examples
@@ -50,9 +50,9 @@ def test_leader_read_is_abandoned_with_its_client(services: Services) -> None:
     call: Any = WaitingCall()
     services.election.leader(call, election_pb2.LeaderRequest(name=b"n").SerializeToString())
     [(_, context)] = services.node.held_reads
-    assert not _is_abandoned(context)
+    assert not is_abandoned(context)
     call.cancel()
-    assert _is_abandoned(context)
+    assert is_abandoned(context)
 
 
 # --- campaigning ------------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ import pytest
 from raftkv.api.errors import STORE_BUSY
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.consensus.reads import _is_abandoned
+from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NoLeader
 from raftkv.state.apply import Kind
 from raftkv.state.auth import Identity
@@ -182,9 +182,9 @@ def test_read_is_abandoned_with_its_client(fake_node: FakeNode, monkeypatch: pyt
     waiting: list[Any] = []
     monkeypatch.setattr(fake_node, "linearizable", lambda _read, context: waiting.append(context))
     call = start_stream(fake_node)
-    assert not _is_abandoned(waiting[0])
+    assert not is_abandoned(waiting[0])
     call.cancel()
-    assert _is_abandoned(waiting[0])
+    assert is_abandoned(waiting[0])
 
 
 # --- a target without an order ----------------------------------------------------------------------------------------

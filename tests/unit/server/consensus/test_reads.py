@@ -110,14 +110,13 @@ def test_abandoned_reads_are_dropped_while_apply_is_stalled(harness: Harness) ->
     class Call:
         cancelled = False
 
-    calls = [Call() for _ in range(4)]
-    contexts: list[Any] = [calls[0], (calls[1], "a request"), calls[2], (calls[3], "a request")]
+    contexts = [Call() for _ in range(4)]
     for context in contexts:
         harness.add(context)
         harness.respond(index=5, applied=3)
     harness.reads.on_tick(10.0, EXPIRES_S, RequestTimedOut())
     assert harness.done == []
-    calls[0].cancelled = calls[1].cancelled = True
+    contexts[0].cancelled = contexts[1].cancelled = True
     harness.reads.on_tick(20.0, EXPIRES_S, RequestTimedOut())
     assert [context for context, _ in harness.done] == contexts[:2]
     assert all(isinstance(error, RequestTimedOut) for _, error in harness.done)

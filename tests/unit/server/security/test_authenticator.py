@@ -16,7 +16,7 @@ import pytest
 from raftkv.fair_queue import FairQueue
 from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import auth_pb2, peer_pb2, rpc_pb2
-from raftkv.server.consensus.reads import _is_abandoned
+from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NodeError, NoLeaderInTime, RequestTimedOut, Stopped, TooManyRequests
 from raftkv.server.security import authenticator as module
 from raftkv.server.security.authenticator import Authenticator, PasswordTooLong
@@ -173,7 +173,7 @@ async def test_login_waiting_for_read_index_is_abandoned_with_its_client(
     await asyncio.sleep(0)
     [(read, context)] = waiting
     call.cancelled = True
-    assert _is_abandoned(context)
+    assert is_abandoned(context)
     read(context, RequestTimedOut())
     with pytest.raises(RequestTimedOut):
         await login
