@@ -70,7 +70,7 @@ def _outage_of(failure: EtcdError) -> Outage:
 
 
 def fetch_settings(client: Client) -> dict[str, str] | None:
-    """None for etcd and for older releases. Raises EtcdError."""
+    """None for etcd. Raises EtcdError."""
     try:
         return {each.name: each.value for each in _call(client, SETTINGS, inspect_pb2.SettingsRequest()).settings}
     except EtcdError as failure:

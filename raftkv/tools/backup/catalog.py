@@ -318,7 +318,7 @@ def _read_statuses(target: Target) -> tuple[list[str], dict[str, Status]]:
     """The names of all files, and the status of each generation. Raises TargetError."""
     while True:
         names = target.names()
-        # `status.json` too: a service of an earlier release may have continued the generation.
+        # `status.json` too: a release up to 0.4.0 may have been the last to write to the generation.
         newest = {(each["generation"], bool(each["number"])): each[0] for each in map(_STATUS.fullmatch, names) if each}
         statuses: dict[str, list[Status]] = {}
         try:

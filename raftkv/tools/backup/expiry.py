@@ -114,7 +114,7 @@ class Expiry:
             else:
                 self._intact.discard(base)
         self.blocked = blocked
-        outdated = [name for each in _line(generations, own) for number, name in each.status_files[:-1] if number]
+        outdated = [name for each in _line(generations, own) for _, name in each.status_files[:-1]]
         if failures := failures + _delete(self._target, outdated):
             raise failures[0]
 

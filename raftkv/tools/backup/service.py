@@ -286,9 +286,7 @@ class Service:
                 self._failed("read the log", f"{rejection}. With authentication enabled, only root may read it")
             except Refused as rejection:
                 if rejection.code is Code.UNIMPLEMENTED:
-                    raise BackupError(
-                        "this server is etcd or an older raftkv, which cannot be backed up this way"
-                    ) from None
+                    raise BackupError("this server is etcd, which cannot be backed up this way") from None
                 if rejection.code in _GAP and self._position.last_index:
                     self._rejections += 1
                     if self._rejections < len(self._client.endpoints):
@@ -604,17 +602,13 @@ class Service:
                     return
 
     def _is_intact(self, found: list[Generation], index: int) -> bool:
-        """Whether this entry can be restored with the current keys. If not, schedule a new base snapshot."""
-        own = next((each for each in found if each.name == self._generation), None)
-        if own is None or not own.can_restore(index):
-            reason = f"files of the backup are missing in {self._target}"
-            _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": reason}})
-            self._min_base_index, self._base_index = self._position.last_index, -1
-            self._is_complete.clear()
-        elif own.bases[-1].recipients != self._recipients:  # a service of release 0.3.0 has joined this generation
-            self._change_keys(own.bases[-1])
-        else:
+        """Whether this entry can be restored. If not, schedule a new base snapshot."""
+        if any(each.name == self._generation and each.can_restore(index) for each in found):
             return True
+        reason = f"files of the backup are missing in {self._target}"
+        _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": reason}})
+        self._min_base_index, self._base_index = self._position.last_index, -1
+        self._is_complete.clear()
         self._base_due.set()
         return False
 

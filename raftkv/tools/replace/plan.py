@@ -107,7 +107,7 @@ def _check_learner_limit(view: ClusterView, old: MemberView | None, commands: Co
     learners = [each for each in rest if each.info.isLearner]
     reports = [each.report for each in rest if each.report is not None and not each.info.isLearner]
     default = SETTINGS["max-learners"].default_value()
-    # etcd and older releases do not report their settings.
+    # etcd does not report its settings.
     if not reports or any(
         each.settings is None or len(learners) < int(each.settings.get("max-learners", default)) for each in reports
     ):

@@ -80,8 +80,8 @@ def _is_supervised(view: ClusterView, new: NewMember, commands: Commands) -> boo
 def _notes(flags: Mapping[str, str], differing: Sequence[str], commands: Commands, is_reported: bool) -> Iterator[str]:
     if not is_reported:
         yield (
-            "The members do not report their settings: they run etcd or an older raftkv. Only the quota is carried "
-            "over. Add the others yourself, such as compaction, timeouts, limits, tokens and the audit log."
+            "The members do not report their settings, so only the quota is carried over. Add the others yourself, "
+            "such as compaction, timeouts, limits, tokens and the audit log."
         )
     if differing:
         names = ", ".join(f"--{name}" for name in differing)
@@ -114,7 +114,7 @@ def _merged(reports: Sequence[Mapping[str, str]]) -> tuple[dict[str, str], list[
 
 
 def _quota_of(member: MemberView) -> dict[str, str]:
-    """The one setting that etcd and older releases report."""
+    """The one setting that etcd reports."""
     assert member.report is not None, "only members that responded"
     quota = quota_bytes(member.report) or (-1 if member.report.is_raftkv else DEFAULT_QUOTA_BYTES)
     return {} if quota == DEFAULT_QUOTA_BYTES else {QUOTA: str(quota)}

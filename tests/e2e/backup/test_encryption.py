@@ -24,7 +24,6 @@ from raftkv.storage.encryption import (
     read_recipients,
 )
 from raftkv.tools.backup import logfile
-from raftkv.tools.backup.service import Service
 from tests.e2e.backup.support import LocalBackup
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli, run_raising
@@ -380,30 +379,6 @@ def test_no_revision_is_lost_between_two_keys(rotation: Rotation, key: Key, othe
     for command in (("restore", f"--snapshot={new.snapshot}"), ("verify",)):
         with pytest.raises(StartError, match=r"log-\S+ is encrypted"):
             new.command(*command, key.identity)
-
-
-@pytest.mark.slow
-def test_the_service_leaves_a_history_that_an_earlier_release_writes_to_with_another_key(
-    rotation: Rotation, other: Key, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def stays(service: Service, _base: object) -> None:
-        service._base_index = -1
-
-    monkeypatch.setattr("raftkv.tools.backup.service.CHECK_EVERY_S", 0.1)
-    old, new, change_keys = rotation.old, rotation.new, Service._change_keys
-    monkeypatch.setattr(
-        Service, "_change_keys", lambda *both: (change_keys if both[0]._recipients == (other.public,) else stays)(*both)
-    )
-    new.start()
-    rotation.write(new)
-    rotation.write(new)  # the next base has a higher index
-    old.start()
-    wait_until("there is a second history", lambda: len({each["history"] for each in new.listed()}) == 2, 60)
-    rotation.write(old, new)
-    old.kill()
-    newest = rotation.write(new)
-    new.kill()
-    assert new.restored(other.identity) == newest
 
 
 @pytest.mark.slow

@@ -286,6 +286,7 @@ def test_only_the_last_status_counts_and_is_kept(tmp_path: Path) -> None:
     """The member's clock was ahead at first."""
     target = open_target(str(tmp_path))
     put_base(target, 1)
+    put_status(target, f"{GENERATION}/status.json", 5)
     for number, confirmed_s in ((9, 5000), (10, 20)):
         put_status(target, status_name(GENERATION, number), confirmed_s)
     found = read_catalog(target)
@@ -302,19 +303,6 @@ def test_the_status_of_an_earlier_release_counts_if_it_is_newer(
     put_status(target, f"{GENERATION}/status.json", confirmed_s)
     put_status(target, status_name(GENERATION, 1), 20)
     assert read_catalog(target)[0].status.confirmed == expected_s
-
-
-def test_the_last_status_of_each_release_outlasts_expired_bases(tmp_path: Path) -> None:
-    """A service of either release may still be running."""
-    target = open_target(str(tmp_path))
-    for index in (1, 2):
-        put_base(target, index, index)
-    kept = {f"{GENERATION}/status.json", status_name(GENERATION, 2)}
-    for name in (status_name(GENERATION, 1), *kept):
-        put_status(target, name, 20)
-    Expiry(target).delete(read_catalog(target), GENERATION, 10)
-    assert len(read_catalog(target)[0].bases) == 1
-    assert {each for each in target.names() if "status" in each} == kept
 
 
 def test_a_status_is_found_while_it_is_superseded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
