@@ -13,7 +13,6 @@ import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
-from functools import partial
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
@@ -581,15 +580,7 @@ async def test_the_service_reports_the_remedy_of_a_failure() -> None:
 @pytest.mark.parametrize("lost", ["", "log-", ".db"], ids=["everything", "the log after the base", "the base"])
 async def test_missing_files_trigger_a_new_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lost: str) -> None:
     """A lifecycle rule or an operator deletes them. Until the next snapshot, nothing could be restored."""
-    target, lock = open_target(str(tmp_path)), threading.Lock()
-
-    def exclusively(change: Any, *arguments: Any) -> None:
-        """Deleting the last file removes the directory, which must not happen in the middle of a write."""
-        with lock:
-            change(*arguments)
-
-    for name in ("put", "delete"):
-        monkeypatch.setattr(target, name, partial(exclusively, getattr(target, name)))
+    target = open_target(str(tmp_path))
 
     async def log(index: int, term: int) -> AsyncIterator[backup_pb2.LogPiece]:
         yield backup_pb2.LogPiece(cluster_id=12, index=7, term=3, revision=7, time=1)

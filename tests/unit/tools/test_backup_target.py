@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
@@ -17,13 +18,15 @@ import pytest
 
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.errors import BackupError, TargetError
-from raftkv.tools.backup.targets import open_target
+from raftkv.tools.backup.targets import directory, open_target
 from tests.support.patience import PATIENCE_S
 from tests.unit.tools.backup_support import (
     GENERATION,
     log_name,
     put_base,
 )
+
+OVERTAKING_EXPIRES_S = 0.05
 
 
 def test_the_target_directory_is_never_created(tmp_path: Path) -> None:
@@ -136,3 +139,37 @@ def test_writes_fail_if_the_generation_directory_has_disappeared(tmp_path: Path)
     target.put(log_name(2, 2), b"log")
     target.delete(target.names())
     target.put(log_name(3, 3), b"what still waited when the rest was too old")
+
+
+def test_a_directory_that_is_emptied_at_the_end_of_a_write_is_not_missed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = open_target(str(tmp_path))
+
+    def deletes_all(path: Path) -> None:
+        if path.name == GENERATION:
+            target.delete(target.names())
+
+    with monkeypatch.context() as patch:
+        patch.setattr(directory, "sync_directory", deletes_all)
+        target.put(log_name(2, 2), b"log")
+    assert not list(tmp_path.iterdir())
+    target.put(log_name(3, 3), b"log")
+    assert target.names() == [log_name(3, 3)]
+
+
+def test_a_write_waits_while_its_empty_directory_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The service deletes a snapshot that it cannot read back, while it writes the first file of the log."""
+    target, rmdir, writes = open_target(str(tmp_path)), Path.rmdir, []
+    put_base(target, 1)
+
+    def writes_first(path: Path) -> None:
+        writes.append(thread.submit(target.put, log_name(2, 2), b"log"))
+        wait(writes, OVERTAKING_EXPIRES_S)
+        rmdir(path)
+
+    with ThreadPoolExecutor(1) as thread, monkeypatch.context() as patch:
+        patch.setattr(Path, "rmdir", writes_first)
+        target.delete(target.names())
+    writes[0].result()
+    assert target.names() == [log_name(2, 2)]

@@ -7,6 +7,7 @@ import fcntl
 import os
 import secrets
 import shutil
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -31,6 +32,8 @@ class DirectoryTarget:
         self._lock_fd = -1
         self._written: Final[set[Path]] = set()
         """Directories that were written to. It is an error if one of them disappears."""
+        self._directories: Final = threading.Lock()
+        """Keeps one thread from removing an empty directory in which another is about to create a file."""
         if not location:  # Path would treat it as the current directory
             raise BackupError("the name of the target is empty", "Specify a directory, or s3://BUCKET/PREFIX")
         if "://" in location:
@@ -70,14 +73,16 @@ class DirectoryTarget:
         path = self._root / name
         part = path.with_name(f"{path.name}.{secrets.token_hex(4)}{_PART}")
         with self._explained("write to"):
-            if not is_directory(path.parent):
-                if path.parent in self._written:
-                    gone = f"{path.parent.name} is gone. Restore it, or restart this service to start a new history"
-                    raise FileNotFoundError(errno.ENOENT, gone)
-                path.parent.mkdir(mode=0o700)
-                sync_directory(self._root)
+            with self._directories:
+                if not is_directory(path.parent):
+                    if path.parent in self._written:
+                        gone = f"{path.parent.name} is gone. Restore it, or restart this service to start a new history"
+                        raise FileNotFoundError(errno.ENOENT, gone)
+                    path.parent.mkdir(mode=0o700)
+                    sync_directory(self._root)
+                fd = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             try:
-                with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+                with open(fd, "wb") as file:
                     if isinstance(data, Path):
                         with data.open("rb") as source:
                             shutil.copyfileobj(source, file, _CHUNK_BYTES)
@@ -85,12 +90,12 @@ class DirectoryTarget:
                         file.write(data)
                     file.flush()
                     os.fsync(file.fileno())
+                self._written.add(path.parent)  # before the file has a name under which it could be deleted
                 part.rename(path)
             except BaseException:
                 part.unlink(missing_ok=True)
                 raise
             sync_directory(path.parent)
-            self._written.add(path.parent)
 
     def get(self, name: str) -> bytes:
         with self._explained("read"):
@@ -108,10 +113,11 @@ class DirectoryTarget:
                 path = self._root / name
                 path.unlink(missing_ok=True)
                 parents.add(path.parent)
-            for parent in filter(is_directory, parents):
-                if not any(parent.iterdir()):
-                    parent.rmdir()
-                    self._written.discard(parent)
+            with self._directories:
+                for parent in filter(is_directory, parents):
+                    if not any(parent.iterdir()):
+                        parent.rmdir()
+                        self._written.discard(parent)
 
     @contextmanager
     def _explained(self, action: str) -> Iterator[None]:
