@@ -9,6 +9,7 @@ import shlex
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -62,7 +63,7 @@ def run(session: Session) -> None:
     from raftkv.system.garbage import unmap_large_blocks
     from raftkv.system.scratch import remove_on_signal
     from raftkv.tools.backup.drill import run_drills
-    from raftkv.tools.backup.health import Health, serve_health
+    from raftkv.tools.backup.health import Health, serving_health
     from raftkv.tools.backup.service import Schedule, Service
     from raftkv.tools.backup.targets import open_target
 
@@ -82,22 +83,19 @@ def run(session: Session) -> None:
         else None
     )
     handlers = setup.setup(LogConfig(level="info", format="auto", outputs=("stderr",), rotation=None))
-    server = serve_health(health, args["listen-metrics"]) if args["listen-metrics"] else None
-
+    server = serving_health(health, args["listen-metrics"]) if args["listen-metrics"] else nullcontext()
     remove_on_signal()
     unmap_large_blocks()
 
     async def work() -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_MAX_THREADS))
-        async with _client(args) as client:
+        async with server, _client(args) as client:
             service = Service(client, target, schedule, health, args["work-dir"], recipients)
             await service.run(once=args["once"], drills=drills)
 
     try:
         asyncio.run(work())
     finally:
-        if server is not None:
-            server.shutdown()
         setup.teardown(handlers)
     _say(f"The backup in {target} has everything up to revision {health.revision}.")
     if health.has_unchecked_base:

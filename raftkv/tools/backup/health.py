@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
-import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
 from typing import Final
 
-from raftkv.display.escape import visible
 from raftkv.observability.metrics import CONTENT_TYPE, Exposition, Reader
 from raftkv.observability.metrics.family import counter, gauge
+from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.rpc.listener import Listener
 from raftkv.tools.backup.errors import BackupError
 
 HEALTHY_S: Final = 120.0
@@ -35,11 +37,11 @@ _FAMILIES: Final = (
 
 
 class Health:
-    """Plain numbers, which the service sets and another thread reads."""
+    """Plain numbers, which the service sets."""
 
     def __init__(self) -> None:
         readers: dict[str, Reader] = {
-            "raftkv_backup_info": lambda: [((self.cluster_id, visible(self.target)), 1)] if self.cluster_id else [],
+            "raftkv_backup_info": lambda: [((self.cluster_id, self.target), 1)] if self.cluster_id else [],
             "raftkv_backup_confirmed_timestamp_seconds": lambda: self.confirmed_s,
             "raftkv_backup_behind_seconds": lambda: round(self.behind_s, 3),
             "raftkv_backup_interval_seconds": lambda: self.every_s,
@@ -86,53 +88,30 @@ class Health:
     def is_healthy(self) -> bool:
         return self.behind_s < HEALTHY_S + self.every_s and not self.expiry_problem
 
-    def metrics(self) -> str:
-        return "".join(self._exposition.chunks())
+    def respond(self, exchange: HttpExchange) -> None:
+        if exchange.path == "/metrics":
+            status, text = 200, "".join(self._exposition.chunks())
+        elif exchange.path == "/health":
+            lines = filter(None, (f"the backup is {self.behind_s:.0f} s behind", self.expiry_problem))
+            status, text = 200 if self.is_healthy else 503, "".join(f"{each}\n" for each in lines)
+        else:
+            status, text = 404, "not found; try /metrics or /health\n"
+        exchange.respond(status, [("content-type", CONTENT_TYPE)], text.encode())
 
 
-def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
-    """In a thread, until `shutdown`. `address`: HOST:PORT. Raises BackupError."""
-
-    class Handler(BaseHTTPRequestHandler):
-        timeout = 10
-
-        def do_GET(self) -> None:
-            if self.path == "/metrics":
-                self._respond(200, health.metrics())
-            elif self.path == "/health":
-                lines = filter(None, (f"the backup is {health.behind_s:.0f} s behind", health.expiry_problem))
-                self._respond(200 if health.is_healthy else 503, "".join(f"{each}\n" for each in lines))
-            else:
-                self._respond(404, "not found; try /metrics or /health\n")
-
-        def _respond(self, status: int, text: str) -> None:
-            body = text.encode()
-            self.send_response(status)
-            self.send_header("Content-Type", CONTENT_TYPE)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        def log_message(self, *_arguments: object) -> None:
-            """Scrapes are not logged."""
-
+@asynccontextmanager
+async def serving_health(health: Health, address: str) -> AsyncIterator[None]:
+    """`address`: HOST:PORT. Raises BackupError."""
     host, colon, port = address.rpartition(":")
     if not colon or not (port.isascii() and port.isdigit() and len(port) <= 5) or int(port) > 65535:
         raise BackupError(f"{address!r} is not an address", "Use HOST:PORT, such as 127.0.0.1:2389")
-
     is_dual_stack = host in ("0.0.0.0", "[::]") and socket.has_dualstack_ipv6()  # as the listen URLs of a member
-
-    class Server(ThreadingHTTPServer):
-        address_family = socket.AF_INET6 if is_dual_stack or ":" in host else socket.AF_INET
-
-        def server_bind(self) -> None:
-            if is_dual_stack:
-                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            super().server_bind()
-
+    host = "::" if is_dual_stack else host.strip("[]")
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        server = Server(("::" if is_dual_stack else host.strip("[]"), int(port)), Handler)
+        sock = socket.create_server((host, int(port)), family=family, dualstack_ipv6=is_dual_stack)
     except OSError as failure:
         raise BackupError(f"cannot listen on {address}: {failure.strerror}") from failure
-    threading.Thread(target=server.serve_forever, name="health", daemon=True).start()
-    return server
+    with closing(Listener(asyncio.get_running_loop(), {}, health.respond)) as listener:
+        await listener.start(sock)
+        yield

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from deploy import healthcheck
-from raftkv.tools.backup.health import Health, serve_health
+from raftkv.tools.backup.health import Health, serving_health
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.waiting import wait_until
@@ -106,16 +108,12 @@ def test_a_wrapper_whose_member_has_exited_is_checked(tmp_path: Path, monkeypatc
     assert healthcheck.member_flags([["supervisord"]]) == []
 
 
-def test_a_backup_is_healthy_from_when_it_has_caught_up_until_it_lags() -> None:
-    health = Health()
-    server = serve_health(health, "127.0.0.1:0")
-    arguments = ["--backup", str(server.server_port)]
-    try:
-        assert healthcheck.main(arguments, []) == "the backup has not caught up since its start"
+async def test_a_backup_is_healthy_from_when_it_has_caught_up_until_it_lags() -> None:
+    health, port = Health(), free_port()
+    problem = partial(asyncio.to_thread, healthcheck.main, ["--backup", str(port)], [])
+    async with serving_health(health, f"127.0.0.1:{port}"):
+        assert await problem() == "the backup has not caught up since its start"
         health.confirmed_s = 1_800_000_000
-        assert healthcheck.main(arguments, []) is None
+        assert await problem() is None
         health.heartbeat_s -= 3600
-        assert healthcheck.main(arguments, []).startswith("/health: 503 the backup is ")
-    finally:
-        server.shutdown()
-        server.server_close()
+        assert (await problem()).startswith("/health: 503 the backup is ")

@@ -12,8 +12,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
-from contextlib import nullcontext
-from http.server import ThreadingHTTPServer
+from contextlib import closing, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -30,7 +29,7 @@ from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
 from raftkv.tools.backup.catalog import Base, Status, read_catalog, status_name
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
-from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
+from raftkv.tools.backup.health import HEALTHY_S, Health, serving_health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.backup.targets import open_target
@@ -257,7 +256,7 @@ async def test_a_stalled_backup_is_unhealthy_even_if_a_member_clock_was_ahead(
     assert service._health.behind_s > HEALTHY_S
 
 
-def test_health_allows_for_a_long_write_interval() -> None:
+async def test_health_allows_for_a_long_write_interval() -> None:
     def status() -> int:
         try:
             with urllib.request.urlopen(f"http://{address}/health", timeout=PATIENCE_S) as response:
@@ -267,14 +266,10 @@ def test_health_allows_for_a_long_write_interval() -> None:
                 return rejection.code
 
     health, address = make_service(None, 600)._health, f"127.0.0.1:{free_port()}"
-    server = serve_health(health, address)
-    try:
+    async with serving_health(health, address):
         for behind_s, expected in ((HEALTHY_S + 550, 200), (HEALTHY_S + 610, 503)):
             health.heartbeat_s = time.monotonic() - behind_s
-            assert status() == expected
-    finally:
-        server.shutdown()
-        server.server_close()
+            assert await asyncio.to_thread(status) == expected
 
 
 @pytest.mark.parametrize(
@@ -286,19 +281,14 @@ def test_health_allows_for_a_long_write_interval() -> None:
         ("127.0.0.1:" + 5000 * "1", None),
     ],
 )
-def test_the_address_for_metrics(
+async def test_the_address_for_metrics(
     monkeypatch: pytest.MonkeyPatch, address: str, family: socket.AddressFamily | None
 ) -> None:
-    asked: list[int] = []
-
-    def bind(server: ThreadingHTTPServer) -> None:
-        asked.append(server.address_family)
-        raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
-
-    monkeypatch.setattr(ThreadingHTTPServer, "server_bind", bind)
+    create_server = Mock(side_effect=OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE)))
+    monkeypatch.setattr(socket, "create_server", create_server)
     with pytest.raises(BackupError, match="is not an address" if family is None else "Address already in use"):
-        serve_health(Health(), address)
-    assert asked == ([] if family is None else [family])
+        await serving_health(Health(), address).__aenter__()
+    assert [each.kwargs["family"] for each in create_server.call_args_list] == ([] if family is None else [family])
 
 
 async def test_a_snapshot_is_taken_even_if_the_clock_was_ahead_at_the_last_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -689,15 +679,11 @@ async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this kernel has no IPv6")
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
-def test_a_wildcard_serves_both_families(wildcard):
-    with serve_health(Health(), f"{wildcard}:0") as server:
-        try:
-            for host in ("127.0.0.1", "::1"):
-                with (
-                    socket.create_connection((host, server.server_port), PATIENCE_S) as client,
-                    client.makefile("rb") as page,
-                ):
-                    client.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
-                    assert page.read().startswith(b"HTTP/1.0 200")
-        finally:
-            server.shutdown()
+async def test_a_wildcard_serves_both_families(wildcard):
+    port = free_port()
+    async with serving_health(Health(), f"{wildcard}:{port}"), asyncio.timeout(PATIENCE_S):
+        for host in ("127.0.0.1", "::1"):
+            page, client = await asyncio.open_connection(host, port)
+            with closing(client):
+                client.write(b"GET /metrics HTTP/1.0\r\n\r\n")
+                assert (await page.read()).split()[1] == b"200"
