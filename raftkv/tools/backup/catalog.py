@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.state.apply.lineage import TermStart
 from raftkv.tools.backup import logfile
-from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, Deleted, TargetError
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.targets.names import GENERATION, successor_suffix
 from raftkv.tools.backup.terms import TRACED, is_prefix, merged
@@ -299,7 +299,7 @@ def read_catalog(target: Target) -> list[Generation]:
             generation.bases.append(_base_of(_json_of(target, name), name))
         except CorruptBackup as error:  # the log may lead there from an earlier base
             generation.corrupt.append(CorruptBase(index, name, error))
-        except _Deleted:
+        except Deleted:
             continue
     for generation in generations.values():
         generation.bases.sort(key=lambda base: (base.last_index, base.taken))
@@ -326,7 +326,7 @@ def _read_statuses(target: Target) -> tuple[list[str], dict[str, Status]]:
                 with suppress(CorruptBackup):  # nothing is lost with it, and the service writes another
                     status = Status(**_numbers(_json_of(target, name), Status._fields))
                     statuses.setdefault(generation, []).append(status)
-        except _Deleted:
+        except Deleted:
             continue  # there may be a newer one
         return names, {
             generation: max(found, key=lambda each: (each.last_index, each.confirmed))
@@ -391,13 +391,9 @@ def _end_of(target: Target, generation: Generation, base: Base) -> Status:
         if log.last == generation.status.last_index:
             return generation.status
         try:
-            summary = logfile.summary_of(target.get(log.name), log.name)
-        except CorruptBackup:
-            continue  # `verify` reports it
-        except TargetError:
-            if log.name in target.names():
-                raise
-            continue  # a running service has merged it into a larger file, and has moved on anyway
+            summary = logfile.summary_of(get_listed(target, log.name), log.name)
+        except (CorruptBackup, Deleted):
+            continue  # `verify` reports a corrupt file. A service that has merged one has moved on anyway
         if summary.revision:
             return Status(summary.time, log.last, summary.revision)
     return Status()
@@ -416,17 +412,19 @@ def restorable(generations: Iterable[Generation]) -> list[Generation]:
     return found
 
 
-class _Deleted(Exception):
-    """A running service has deleted the file since it was listed, because it was too old or outdated."""
+def get_listed(target: Target, name: str) -> bytes:
+    """A file from an earlier listing. Raises Deleted, and other TargetErrors."""
+    try:
+        return target.get(name)
+    except TargetError as failure:
+        if name in target.names():
+            raise
+        raise Deleted(failure.text, failure.hint) from failure
 
 
 def _json_of(target: Target, name: str) -> dict[str, Any]:
     try:
-        found = json.loads(target.get(name))
-    except TargetError:
-        if name in target.names():
-            raise
-        raise _Deleted from None
+        found = json.loads(get_listed(target, name))
     except ValueError as error:
         raise CorruptBackup(f"{name} is corrupt: it is not JSON") from error
     if not isinstance(found, dict):

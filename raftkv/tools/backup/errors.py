@@ -21,6 +21,10 @@ class TargetForbidden(TargetError):
     """The bucket's policy or the object's storage class forbids it."""
 
 
+class Deleted(TargetError):
+    """The file is no longer listed. A running service may have merged it into a larger one, or it has expired."""
+
+
 class SkippedRevision(BackupError):
     """The revision lies within a jump."""
 

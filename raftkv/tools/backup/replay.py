@@ -23,8 +23,8 @@ from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.system.paths import sync_directory
 from raftkv.system.scratch import scratch_directory
 from raftkv.tools.backup import bases, logfile
-from raftkv.tools.backup.catalog import Plan, plan, read_catalog
-from raftkv.tools.backup.errors import BackupError, CorruptBackup, SkippedRevision, TargetError
+from raftkv.tools.backup.catalog import Plan, get_listed, plan, read_catalog
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, Deleted, SkippedRevision, TargetError
 from raftkv.tools.snapshot.restore import copy_store
 from raftkv.tools.snapshot.save import save_store, snapshot_hash
 
@@ -275,7 +275,7 @@ def _replay_log(
             progress(done, done + len(logs))
         name = logs[0].name
         try:
-            data = target.get(name)
+            data = get_listed(target, name)
             if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
                 raise CorruptBackup(f"{name} belongs to a different history than {found.base.name}")
             chunks = logfile.decode(data, name, identities)
@@ -283,9 +283,7 @@ def _replay_log(
             if replay.has_revision:
                 return
             raise CorruptBackup(error.text, _up_to(replay)) from error
-        except TargetError:
-            if name in target.names():
-                raise
+        except Deleted:
             logs = _current_chain(target, found.generation.name, replay.index)
             continue
         replay.apply(chunks, name)
@@ -302,12 +300,10 @@ def _correction_of(target: Target, identities: Identities, generation: str, inde
     there is none. Raises TargetError."""
     for each in _current_chain(target, generation, index):
         try:
-            chunks = logfile.decode(target.get(each.name), each.name, identities)
+            chunks = logfile.decode(get_listed(target, each.name), each.name, identities)
         except CorruptBackup:
             return 0
-        except TargetError:
-            if each.name in target.names():
-                raise
+        except Deleted:
             return _correction_of(target, identities, generation, index, time_s)
         for entry in (entry for chunk in chunks for entry in decode_entries(chunk.entries)):
             if entry.index <= index or entry.type is not EntryType.NORMAL or not entry.data:
