@@ -136,7 +136,7 @@ async def check_target(target: Side, first_key: bytes) -> None:
     puts = [rpc_pb2.PutRequest(key=key) for key in {target.reserved, first_key}]
     request = rpc_pb2.TxnRequest(compare=[never], success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
     try:
-        await target.call(TXN._replace(repeatable=True), request)
+        await target.call(TXN, request)
     except Refused as rejection:
         raise explained(rejection, target) from rejection
 

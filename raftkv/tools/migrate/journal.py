@@ -7,17 +7,14 @@ delayed write of the first can succeed.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import secrets
 from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from raftkv.client import OutcomeUnknown
 from raftkv.client._methods import RANGE, TXN
 from raftkv.pb import rpc_pb2
 from raftkv.tools.migrate.errors import EXIT_TAKEN_OVER, ImportFailed
-from raftkv.tools.migrate.side import RETRY_S
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
@@ -113,24 +110,17 @@ class Journal:
             value = state.encode(self._written, self._writer)
             put = request.success.add().request_put
             put.key, put.value = self.key, value
-        while True:
-            try:
-                response = await self._target.call(TXN, request)
-            except OutcomeUnknown as failure:
-                self._target.last_error = failure.text
-                await asyncio.sleep(RETRY_S)
-                continue
-            revision = response.header.revision
-            if not response.succeeded:
-                # An attempt whose response was lost may have succeeded. Then the key holds what it wrote.
-                stored = await self._stored()
-                if not value or stored is None or stored[0] != value:
-                    raise _taken_over()
-                revision = stored[1]
-            if state is not None:
-                self._key_revision = revision
-                self.state = state
-            return
+        response = await self._target.call(TXN, request)
+        revision = response.header.revision
+        if not response.succeeded:
+            # An attempt whose response was lost may have succeeded. Then the key holds what it wrote.
+            stored = await self._stored()
+            if not value or stored is None or stored[0] != value:
+                raise _taken_over()
+            revision = stored[1]
+        if state is not None:
+            self._key_revision = revision
+            self.state = state
 
     async def check(self) -> None:
         """Raises ImportFailed if another import has taken over."""

@@ -19,9 +19,10 @@ import asyncio
 import secrets
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.client import NotFound, OutcomeUnknown, Refused
+from raftkv.client import NotFound, Refused
 from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LIVE
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
@@ -158,8 +159,6 @@ class Leases:
             try:
                 response = await self._target.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=id, TTL=ttl))
                 return Mirror(id, response.TTL, started + response.TTL)
-            except OutcomeUnknown:
-                continue
             except Refused as rejection:
                 if _EXISTS not in rejection.text:
                     raise
@@ -233,14 +232,8 @@ class Leases:
         return info is not None and info.has_others
 
     async def _revoke(self, id: int) -> None:  # noqa: A002
-        while True:
-            try:
-                await self._target.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=id))
-                return
-            except OutcomeUnknown:
-                continue
-            except NotFound:
-                return
+        with suppress(NotFound):
+            await self._target.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=id))
 
 
 async def _each(leases: Iterable[int], do: Callable[[int], Awaitable[None]]) -> None:

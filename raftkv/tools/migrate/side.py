@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.client import AsyncClient, Refused, Unavailable
+from raftkv.client import AsyncClient, OutcomeUnknown, Refused, Unavailable
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import RANGE, READ_TXN, Method
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -51,15 +51,17 @@ class Side:
         """Why the last call failed; empty while it responds."""
         self._reads_per_txn = READS_PER_TXN
 
-    async def call(self, method: Method[R], request: Message) -> R:
-        """Retries until a member responds. Raises EtcdError for a rejection, and OutcomeUnknown for a write that must
-        not be retried."""
+    async def call(self, method: Method[R], request: Message, check: Callable[[], Awaitable[None]] | None = None) -> R:
+        """Retries until a member responds, so a write may be applied twice. `check` runs before each attempt. Raises
+        EtcdError for a rejection."""
         while True:
+            if check is not None:
+                await check()
             try:
                 response = await self._retrying_client.call(
                     method.name, request, method.response, repeatable=method.repeatable
                 )
-            except Unavailable as failure:
+            except (Unavailable, OutcomeUnknown) as failure:
                 self.last_error = described(failure)
                 await asyncio.sleep(RETRY_S)
             else:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client import EtcdError, NotFound, OutcomeUnknown, PermissionDenied, Refused
+from raftkv.client import EtcdError, NotFound, PermissionDenied, Refused
 from raftkv.client._methods import PUT
 from raftkv.display.escape import visible_line
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -107,21 +107,15 @@ class Writer:
 
     async def _put_alone(self, request: rpc_pb2.PutRequest) -> None:
         """Only a takeover between check and put goes unnoticed. The other import's final comparison then finds it."""
-        while True:
-            await self._journal.check()
-            try:
-                await self._target.call(PUT, request)
-                return
-            except OutcomeUnknown:
-                continue
-            except Refused as rejection:
-                if not _is_too_large(rejection):
-                    raise explained(rejection, self._target) from rejection
-                size = len(request.value)
-                raise ImportFailed(
-                    f"the target rejected the value of {visible_line(request.key)}, which is {size:,} bytes",
-                    "Start its members with a larger --max-request-bytes. " + RESUME_HINT,
-                ) from rejection
+        try:
+            await self._target.call(PUT, request, self._journal.check)
+        except Refused as rejection:
+            if not _is_too_large(rejection):
+                raise explained(rejection, self._target) from rejection
+            raise ImportFailed(
+                f"the target rejected the value of {visible_line(request.key)}, which is {len(request.value):,} bytes",
+                "Start its members with a larger --max-request-bytes. " + RESUME_HINT,
+            ) from rejection
 
     def _request(self, changes: Changes) -> rpc_pb2.TxnRequest:
         request = rpc_pb2.TxnRequest()

@@ -9,18 +9,17 @@ import pytest
 from raftkv.client import OutcomeUnknown, PermissionDenied
 from raftkv.client._methods import GET_ALARMS, RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.tools.migrate import journal as journal_module
+from raftkv.tools.migrate import side as side_module
 from raftkv.tools.migrate.checks import check_target
 from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.journal import Journal, State
+from raftkv.tools.migrate.side import Side
 
 STATE = State(1, b"", 5, None)
 
 
-class Target:
-    """A `Side` that stores only the journal's key."""
-
-    name, prefix, reserved = "target", b"", b"journal"
+class Cluster:
+    """The client of a cluster that stores only the journal's key."""
 
     def __init__(self) -> None:
         self.stored: list[kv_pb2.KeyValue] = []
@@ -28,10 +27,13 @@ class Target:
         self.failures: list[Exception] = []
         """Raised in place of the responses of the next transactions, which are still applied."""
 
-    async def call(self, method: Any, request: Any) -> Any:
-        if method is GET_ALARMS:
+    def with_timeout(self, _timeout_s: float) -> Cluster:
+        return self
+
+    async def call(self, method: str, request: Any, *_response: Any, **_options: Any) -> Any:
+        if method == GET_ALARMS.name:
             return rpc_pb2.AlarmResponse()
-        if method is RANGE:
+        if method == RANGE.name:
             return rpc_pb2.RangeResponse(kvs=self.stored)
         (compare,) = request.compare
         mod_revision = self.stored[0].mod_revision if self.stored else 0
@@ -47,19 +49,20 @@ class Target:
 
 @pytest.fixture
 def target() -> Any:
-    return Target()
+    cluster: Any = Cluster()
+    return Side("target", cluster, b"")
 
 
 async def test_missing_write_permission_is_explained(target: Any) -> None:
-    target.failures = [PermissionDenied("etcdserver: permission denied")]
+    target.client.failures = [PermissionDenied("etcdserver: permission denied")]
     with pytest.raises(ImportFailed, match="the target denied access"):
         await check_target(target, b"first")
 
 
 async def test_write_whose_response_was_lost_is_recognized(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal_module, "RETRY_S", 0)
+    monkeypatch.setattr(side_module, "RETRY_S", 0)
     journal = Journal(target)
-    target.failures = [OutcomeUnknown("connection lost")]
+    target.client.failures = [OutcomeUnknown("connection lost")]
     await journal.begin(STATE)
     assert journal.state == STATE
     await journal.save(STATE._replace(revision=6))
@@ -74,8 +77,8 @@ async def test_write_fails_after_a_takeover(target: Any, state: State | None, ha
     await journal.begin(STATE)
     await Journal(target).begin(STATE)
     if has_finished:
-        target.stored = []
-    before = target.stored
+        target.client.stored = []
+    before = target.client.stored
     with pytest.raises(ImportFailed, match="has taken over"):
         await journal.write(rpc_pb2.TxnRequest(), state)
-    assert target.stored == before
+    assert target.client.stored == before
