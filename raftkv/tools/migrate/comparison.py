@@ -47,7 +47,7 @@ class Comparison:
         target: Side,
         leases: Leases,
         now: RevisionPair,
-        since: RevisionPair = START,
+        since: RevisionPair,
         start: bytes = b"",
     ) -> None:
         self._source: Final = source
@@ -85,12 +85,12 @@ class Comparison:
     ) -> AsyncIterator[tuple[bytes, kv_pb2.KeyValue | None, kv_pb2.KeyValue | None]]:
         """Each key with its value in the source and in the target."""
         start = self.reached
-        copied_start = self._target.prefix + start[len(self._source.prefix) :] if start else b""
+        copied_start = self._target.key_for(start, self._source) if start else b""
         kvs = _kvs(self._source, self._now.source, start, keys_only)
         copies = _kvs(self._target, self._now.target, copied_start, keys_only)
         kv, copy = await anext(kvs, None), await anext(copies, None)
         while kv is not None or copy is not None:
-            copied = b"" if copy is None else self._source.prefix + copy.key[len(self._target.prefix) :]
+            copied = b"" if copy is None else self._source.key_for(copy.key, self._target)
             if copy is None or (kv is not None and kv.key < copied):
                 assert kv is not None
                 yield kv.key, kv, None
@@ -109,7 +109,7 @@ class Comparison:
         """Compare the values of these keys."""
         if not keys:
             return []
-        copies = {self._target.prefix + key[len(self._source.prefix) :]: key for key in keys}
+        copies = {self._target.key_for(key, self._source): key for key in keys}
         held = await self._source.read(keys, self._now.source)
         copied = await self._target.read(list(copies), self._now.target)
         found = (self._difference(key, held.get(key), copied.get(copy)) for copy, key in copies.items())

@@ -81,19 +81,14 @@ class Journal:
         self.state = State(0, b"", 0, b"")
 
     async def read(self) -> State | None:
-        """The state that an earlier import left. Raises ValueError if it cannot be decoded."""
+        """The state that an earlier import left. The next write takes over from that one. Raises ValueError if it
+        cannot be decoded."""
         kv = await self._stored()
         if kv is None:
             return None
         self._key_revision = kv[1]
         self.state = State.decode(kv[0])
         return self.state
-
-    async def begin(self, state: State) -> None:
-        """Take over as the only writer."""
-        if not self._key_revision and (stored := await self._stored()) is not None:
-            self._key_revision = stored[1]  # with --replace, an undecodable journal is replaced too
-        await self.save(state)
 
     async def save(self, state: State) -> None:
         await self.write(rpc_pb2.TxnRequest(), state)

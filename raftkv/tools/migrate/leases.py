@@ -26,10 +26,9 @@ from raftkv.client import NotFound, Refused
 from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LIVE
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.tools.migrate.side import concurrently
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from raftkv.tools.migrate.side import Side
 
 MARGIN_S: Final = 2
@@ -115,11 +114,10 @@ class Leases:
             copy = await _info(self._target, self.target_id(lease), keys=True)
             await self._grant(lease)
             copied = {key for key in info.keys if copied_to is None or key < copied_to}
-            cut = len(self._target.prefix)
-            if copied - {self._source.prefix + key[cut:] for key in (() if copy is None else copy.keys)}:
+            if copied - {self._source.key_for(key, self._target) for key in (() if copy is None else copy.keys)}:
                 self._lost.add(lease)
 
-        await _each(await _ids(self._source), check)
+        await concurrently(await _ids(self._source), check, MAX_CONCURRENT)
 
     # --- concurrent ---------------------------------------------------------------------------------------------------
 
@@ -127,7 +125,7 @@ class Leases:
         """Make sure that these have a mirror."""
         new = [lease for lease in leases if lease not in self._known]
         if new:
-            await _each(new, self._grant)
+            await concurrently(new, self._grant, MAX_CONCURRENT)
 
     async def maintain(self) -> None:
         """Polls and renews until cancelled."""
@@ -139,12 +137,13 @@ class Leases:
                 await self.adopt(listed)
                 for lease in self._known.keys() - listed:
                     self._known[lease].poll_at = now  # a member's list may be stale, so check each
-            await _each([lease for lease, copy in self._known.items() if copy.poll_at <= now], self._poll)
+            due = [lease for lease, copy in self._known.items() if copy.poll_at <= now]
+            await concurrently(due, self._poll, MAX_CONCURRENT)
             await asyncio.sleep(MIN_PAUSE_S)
 
     async def refresh(self) -> None:
         """Poll and renew all leases one last time before the import finishes."""
-        await _each(list(self._known), self._poll)
+        await concurrently(list(self._known), self._poll, MAX_CONCURRENT)
 
     async def _grant(self, lease: int) -> None:
         info = await _info(self._source, lease)
@@ -201,7 +200,7 @@ class Leases:
                 self._lost.add(lease)
                 await self._grant(lease)
 
-        await _each(list(self._known), check)
+        await concurrently(list(self._known), check, MAX_CONCURRENT)
 
     async def settle(self, position: int) -> set[bytes]:
         """Replace short mirrors, and revoke those whose source lease is gone. `position`: all changes of the source up
@@ -234,18 +233,6 @@ class Leases:
     async def _revoke(self, id: int) -> None:  # noqa: A002
         with suppress(NotFound):
             await self._target.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=id))
-
-
-async def _each(leases: Iterable[int], do: Callable[[int], Awaitable[None]]) -> None:
-    limit = asyncio.Semaphore(MAX_CONCURRENT)
-
-    async def one(lease: int) -> None:
-        async with limit:
-            await do(lease)
-
-    async with asyncio.TaskGroup() as group:
-        for lease in leases:
-            group.create_task(one(lease))
 
 
 async def _ids(side: Side) -> set[int]:

@@ -23,7 +23,6 @@ from raftkv.tools.migrate.side import MAX_PAGE_KEYS, PAGE_BYTES
 from raftkv.tools.migrate.writer import MAX_OPERATIONS, Writer, size_of
 
 if TYPE_CHECKING:
-    from raftkv.tools.migrate.checks import ClusterInfo
     from raftkv.tools.migrate.progress import Progress
     from raftkv.tools.migrate.side import Side
     from raftkv.tools.migrate.users import Accounts
@@ -90,13 +89,13 @@ class Migration:
         self._late_keys = 0
         """Keys that clients have changed in the source since."""
         self._is_finishing = False
-        self._source_info: ClusterInfo | None = None
+        self._reports_progress = False
         self.should_finish: Final = asyncio.Event()
         """Set by the caller when it is time to switch over."""
 
     async def run(self) -> Result:
         """Raises StartError and EtcdError."""
-        self._source_info = await begin(
+        of_source = await begin(
             self._source,
             self._target,
             self._journal,
@@ -105,6 +104,7 @@ class Migration:
             replaces=self._options.replaces,
             check_protection=self._options.check_protection,
         )
+        self._reports_progress = of_source.reports_progress
         async with asyncio.TaskGroup() as group:
             lease_task = group.create_task(self._leases.maintain())
             if self._journal.state.copied_to is not None:
@@ -127,9 +127,8 @@ class Migration:
 
     async def _follow_from(self, revision: int) -> None:
         await self._stop_feed()
-        assert self._source_info is not None
         self._progress.begin("follow")
-        self._feed = ChangeFeed(self._source, revision, reports_progress=self._source_info.reports_progress)
+        self._feed = ChangeFeed(self._source, revision, reports_progress=self._reports_progress)
         self._feed_task = asyncio.create_task(self._feed.run())
 
     async def _stop_feed(self) -> None:
@@ -175,8 +174,8 @@ class Migration:
 
     async def _count_late(self, changes: Changes) -> int:
         """How many of these changes clients made. The deletion of a leased key may just be an expiry."""
-        prefix, cut = self._target.prefix, len(self._source.prefix)
-        held = await self._target.read([prefix + key[cut:] for key, kv in changes.items() if kv is None])
+        deleted = [self._target.key_for(key, self._source) for key, kv in changes.items() if kv is None]
+        held = await self._target.read(deleted)
         return sum(kv is not None for kv in changes.values()) + sum(not kv.lease for kv in held.values())
 
     async def _maintain(self) -> None:

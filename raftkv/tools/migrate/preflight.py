@@ -44,7 +44,7 @@ async def begin(
     state = await _earlier(journal, of_source, source.prefix, newest, replaces=replaces)
     await checks.check_target(target, target.prefix or b"a")
     if state is not None:
-        await journal.begin(state)
+        await journal.save(state)
         leases.rename(state.leases)
         await leases.resume(state.copied_to)
         notify("Resuming the earlier import.")
@@ -59,7 +59,7 @@ async def begin(
     if warning := checks.size_warning(of_source, of_target):
         notify(warning)
     renamed = await leases.renamed()
-    await journal.begin(State(of_source.cluster_id, source.prefix, newest, b"", renamed))
+    await journal.save(State(of_source.cluster_id, source.prefix, newest, b"", renamed))
     leases.rename(renamed)
     if held:
         await _clear(target, journal)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from raftkv.client import AsyncClient, OutcomeUnknown, Refused, Unavailable
@@ -72,9 +72,9 @@ class Side:
         """The newest revision."""
         return (await self.call(RANGE, rpc_pb2.RangeRequest(key=self.reserved, keys_only=True))).header.revision
 
-    async def count(self, revision: int = 0) -> int:
+    async def count(self) -> int:
         first, last = self.interval()
-        request = rpc_pb2.RangeRequest(key=first, range_end=last, count_only=True, revision=revision)
+        request = rpc_pb2.RangeRequest(key=first, range_end=last, count_only=True)
         return (await self.call(RANGE, request)).count
 
     async def pages(
@@ -131,9 +131,25 @@ class Side:
             start += len(some)
         return found
 
+    def key_for(self, key: bytes, other: Side) -> bytes:
+        """The key of this side that corresponds to a key of the other."""
+        return self.prefix + key[len(other.prefix) :]
+
     def interval(self, start: bytes = b"") -> tuple[bytes, bytes]:
         """(key, range_end) for all keys of this side from `start` on."""
         return max(self.prefix, start) or TO_THE_END, after_prefix(self.prefix)
+
+
+async def concurrently(items: Iterable[T], do: Callable[[T], Awaitable[None]], max_in_flight: int) -> None:
+    limit = asyncio.Semaphore(max_in_flight)
+
+    async def one(item: T) -> None:
+        async with limit:
+            await do(item)
+
+    async with asyncio.TaskGroup() as group:
+        for item in items:
+            group.create_task(one(item))
 
 
 async def prefetched(items: AsyncIterator[T]) -> AsyncIterator[T]:

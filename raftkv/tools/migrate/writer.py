@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +10,7 @@ from raftkv.client._methods import PUT
 from raftkv.display.escape import visible_line
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.tools.migrate.errors import RESUME_HINT, ImportFailed
+from raftkv.tools.migrate.side import concurrently
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.journal import Journal, State
@@ -46,20 +46,12 @@ class Writer:
         """In one transaction if it is small enough, together with the new state. Raises ImportFailed."""
         parts = list(self._parts(changes))
         for part in parts[:-1]:
-            await self._write_part(part, None)
+            await self._write_part(part)
         await self._write_part(parts[-1] if parts else {}, state)
 
     async def write_concurrently(self, changes: Changes) -> None:
         """In concurrent transactions, so their order must not matter."""
-        limit = asyncio.Semaphore(MAX_IN_FLIGHT)
-
-        async def write(part: Changes) -> None:
-            async with limit:
-                await self._write_part(part, None)
-
-        async with asyncio.TaskGroup() as group:
-            for part in self._parts(changes):
-                group.create_task(write(part))
+        await concurrently(self._parts(changes), self._write_part, MAX_IN_FLIGHT)
 
     def fits(self, count: int, size: int) -> bool:
         """Whether this many changes fit into one transaction."""
@@ -78,7 +70,7 @@ class Writer:
         if part:
             yield part
 
-    async def _write_part(self, changes: Changes, state: State | None) -> None:
+    async def _write_part(self, changes: Changes, state: State | None = None) -> None:
         while True:
             await self._leases.adopt({kv.lease for kv in changes.values() if kv is not None and kv.lease})
             request = self._request(changes)
@@ -94,7 +86,7 @@ class Writer:
             if state is None:
                 await self._write_smaller(changes, request)
                 return
-            await self._write_part(changes, None)
+            await self._write_part(changes)
             changes = {}  # the state is written after them
 
     async def _write_smaller(self, changes: Changes, rejected: rpc_pb2.TxnRequest) -> None:
@@ -103,7 +95,7 @@ class Writer:
             return
         self._max_bytes = min(self._max_bytes, sum(size_of(key, kv) for key, kv in changes.items()) // 2)
         for part in self._parts(changes):
-            await self._write_part(part, None)
+            await self._write_part(part)
 
     async def _put_alone(self, request: rpc_pb2.PutRequest) -> None:
         """Only a takeover between check and put goes unnoticed. The other import's final comparison then finds it."""
@@ -119,9 +111,9 @@ class Writer:
 
     def _request(self, changes: Changes) -> rpc_pb2.TxnRequest:
         request = rpc_pb2.TxnRequest()
-        add, prefix, cut = request.success.add, self._target.prefix, len(self._source.prefix)
+        add = request.success.add
         for key, kv in changes.items():
-            copy = prefix + key[cut:]
+            copy = self._target.key_for(key, self._source)
             if kv is None:
                 add().request_delete_range.key = copy
                 continue

@@ -246,11 +246,13 @@ async def test_a_large_value_does_not_replace_what_another_import_wrote(source: 
     async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
         sides = Side("source", old, b""), Side("target", new, b"")
         journal, state = Journal(sides[1]), State(1, b"", 1, b"")
-        await journal.begin(state)
+        await journal.save(state)
         writer = Writer(*sides, journal, Leases(*sides))
         changes = {b"large": kv_pb2.KeyValue(key=b"large", value=value)}
         await writer.write(changes, state)
-        await Journal(sides[1]).begin(state)
+        other = Journal(sides[1])
+        await other.read()
+        await other.save(state)
         await new.put("large", "newer")
         for write in (writer.write(changes, state), writer.write_concurrently(changes)):
             with pytest.raises((ImportFailed, BaseExceptionGroup)):

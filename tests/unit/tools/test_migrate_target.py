@@ -63,7 +63,7 @@ async def test_write_whose_response_was_lost_is_recognized(target: Any, monkeypa
     monkeypatch.setattr(side_module, "RETRY_S", 0)
     journal = Journal(target)
     target.client.failures = [OutcomeUnknown("connection lost")]
-    await journal.begin(STATE)
+    await journal.save(STATE)
     assert journal.state == STATE
     await journal.save(STATE._replace(revision=6))
     assert await Journal(target).read() == STATE._replace(revision=6)
@@ -73,9 +73,10 @@ async def test_write_whose_response_was_lost_is_recognized(target: Any, monkeypa
 @pytest.mark.parametrize("has_finished", [False, True])
 async def test_write_fails_after_a_takeover(target: Any, state: State | None, has_finished: bool) -> None:
     """Even if the other import has saved the same progress."""
-    journal = Journal(target)
-    await journal.begin(STATE)
-    await Journal(target).begin(STATE)
+    journal, other = Journal(target), Journal(target)
+    await journal.save(STATE)
+    await other.read()
+    await other.save(STATE)
     if has_finished:
         target.client.stored = []
     before = target.client.stored
