@@ -7,10 +7,10 @@ import os
 import signal
 import sys
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
-from raftkv.cli.framework.connection import Login, Password, client_arguments, follow_password_file, login_of
+from raftkv.cli.framework.connection import Password, client_arguments, follow_password_file, login_with_file
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.program import EXIT_INTERRUPTED
 from raftkv.cli.output.import_progress import display_for, show
@@ -42,7 +42,7 @@ def import_cluster(session: Session) -> int:
     verify = not session.flag("from-insecure-skip-tls-verify")
     password = _from_password(session)
     from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
-    to_arguments = client_arguments(session.args, session.endpoints, _login(session))
+    to_arguments = client_arguments(session.args, session.endpoints, login_with_file(session.args))
     check = partial(require_protected_target, from_arguments, to_arguments)
     options = Options(
         replaces=session.flag("replace"),
@@ -52,14 +52,13 @@ def import_cluster(session: Session) -> int:
         is_interactive=sys.stdin.isatty(),
         check_protection=None if session.flag("allow-unprotected") else check,
     )
+    try:
+        source = Side("source", AsyncClient(**from_arguments), prefix)
+        target = Side("target", AsyncClient(**to_arguments), new_prefix)
+    except ValueError as error:
+        raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     with failing_on_closed_output(RESUME_HINT):
-        return asyncio.run(_run(session, from_arguments, to_arguments, prefix, new_prefix, options))
-
-
-def _login(session: Session) -> Login:
-    file = session.flag("password-file")
-    name = session.flag("user").partition(":")[0]
-    return Login(name or None, follow_password_file(file)) if file else login_of(session.args)
+        return asyncio.run(_run(session, source, target, options))
 
 
 def _from_password(session: Session) -> Password | None:
@@ -67,19 +66,7 @@ def _from_password(session: Session) -> Password | None:
     return follow_password_file(file) if file else session.flag("from-password") or os.environ.get(FROM_PASSWORD)
 
 
-async def _run(
-    session: Session,
-    from_arguments: dict[str, Any],
-    to_arguments: dict[str, Any],
-    prefix: bytes,
-    new_prefix: bytes,
-    options: Options,
-) -> int:
-    try:
-        source = Side("source", AsyncClient(**from_arguments), prefix)
-        target = Side("target", AsyncClient(**to_arguments), new_prefix)
-    except ValueError as error:
-        raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
+async def _run(session: Session, source: Side, target: Side, options: Options) -> int:
     progress = Progress()
     display = display_for(session.out)
     migration = Migration(source, target, options, progress, display.say)
@@ -94,7 +81,7 @@ async def _run(
         result = await work
     except asyncio.CancelledError:
         display.close()
-        write_stderr("raftkv: stopped. The target keeps what was copied, and the same command resumes from there\n")
+        write_stderr(f"raftkv: stopped. {RESUME_HINT}\n")
         return EXIT_INTERRUPTED
     except BaseExceptionGroup as failures:
         raise first_of(failures) from None

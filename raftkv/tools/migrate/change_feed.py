@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -143,11 +144,9 @@ class ChangeFeed:
         last revision. The last change of each key wins. Raises EtcdError, such as Compacted."""
         if not self._waiting and self._failure is None:
             self._has_changes.clear()
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await self._has_changes.wait()
-            except TimeoutError:
-                pass
         taken: dict[bytes, kv_pb2.KeyValue | None] = {}
         size = 0
         while self._waiting:

@@ -203,25 +203,27 @@ class Migration:
         while True:
             now = RevisionPair(await self._source.newest(), await self._target.newest())
             since = RevisionPair(self._journal.state.revision, now.target)
-            try:
-                await self._repair(Comparison(self._source, self._target, self._leases, now, since).differences())
+            if await self._repair(now, since):
                 break
-            except Compacted:
-                continue
         await self._journal.save(self._journal.state._replace(revision=now.source))
         await self._follow_from(now.source)
 
-    async def _repair(self, differences: AsyncIterator[Difference]) -> None:
+    async def _repair(self, now: RevisionPair, since: RevisionPair) -> bool:
+        """Copy what differs. False if `now` was compacted before the end."""
         changes: dict[bytes, kv_pb2.KeyValue | None] = {}
         size = 0
-        async for each in differences:
-            changes[each.key] = each.kv
-            size += size_of(each.key, each.kv)
-            if size > PAGE_BYTES or len(changes) >= MAX_PAGE_KEYS:
-                await self._writer.write_concurrently(changes)
-                changes.clear()
-                size = 0
+        try:
+            async for each in Comparison(self._source, self._target, self._leases, now, since).differences():
+                changes[each.key] = each.kv
+                size += size_of(each.key, each.kv)
+                if size > PAGE_BYTES or len(changes) >= MAX_PAGE_KEYS:
+                    await self._writer.write_concurrently(changes)
+                    changes.clear()
+                    size = 0
+        except Compacted:
+            return False
         await self._writer.write_concurrently(changes)
+        return True
 
     # --- compare and finish -------------------------------------------------------------------------------------------
 
@@ -253,14 +255,8 @@ class Migration:
 
     async def _replace(self) -> None:
         """Repair every difference. The change feed pauses meanwhile, or a repair could overwrite a newer change."""
-        while True:
-            now = await self._catch_up()
-            try:
-                comparison = Comparison(self._source, self._target, self._leases, now, self._equal_at)
-                await self._repair(comparison.differences())
-                return
-            except Compacted:
-                continue
+        while not await self._repair(await self._catch_up(), self._equal_at):
+            pass
 
     async def _differences(self) -> list[Difference]:
         """If there are none, `_equal_at` advances to the revisions up to which everything was compared."""
