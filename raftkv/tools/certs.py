@@ -9,7 +9,6 @@ Everything is checked before the first write, so a rejected command changes noth
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 import secrets
@@ -23,6 +22,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from raftkv.config.urls import is_ip
 from raftkv.errors import StartError, UsageError
 from raftkv.system import certificates
 from raftkv.system.certificates import KeyPair
@@ -90,13 +90,8 @@ def _check_name(name: str) -> None:
 
 
 def _check_host(host: str) -> None:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        if not _HOST_NAME.fullmatch(host):
-            raise UsageError(
-                f"{host!r} is not a host name or an IP address", "Omit the scheme, port and brackets"
-            ) from None
+    if not is_ip(host) and not _HOST_NAME.fullmatch(host):
+        raise UsageError(f"{host!r} is not a host name or an IP address", "Omit the scheme, port and brackets")
 
 
 def provision(directory: Path, requests: Sequence[Request], *, owner: int | None, force: bool) -> Iterator[str]:

@@ -7,10 +7,8 @@ member that has been running for a while: a sync of new blocks takes longer.
 from __future__ import annotations
 
 import os
-import shutil
-import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from time import perf_counter
 from typing import Final, NamedTuple
@@ -20,14 +18,14 @@ from raftkv.storage.backend.space.copy_on_write import copies_on_write
 from raftkv.storage.backend.space.reservation import REWRITTEN_BYTES
 from raftkv.storage.backend.space.volume import Volume, is_container_layer
 from raftkv.storage.wal import Wal
-from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, milliseconds
+from raftkv.system.scratch import scratch_directory
+from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, Progress, milliseconds
 
 SEGMENT_BYTES: Final = 16 << 20
 """A quarter of a member's segment, to save space and time."""
 TAKEN_BYTES: Final = 2 * SEGMENT_BYTES
 """The segment in use, and one that is recycled or prepared."""
 MAX_WRITE_BYTES: Final = 4 << 20
-SCRATCH_PREFIX: Final = "raftkv-doctor-"
 
 SLOW_P99_S: Final = 0.010
 """etcd's recommendation for WAL fsync latency."""
@@ -46,9 +44,6 @@ _NETWORK_PREFIX: Final = "fuse."
 """File systems in user space: sshfs, GlusterFS, S3 and others."""
 _UNSAFE_OPTIONS: Final = frozenset({"nobarrier", "barrier=0"})
 
-Progress = Callable[[int, int], None]
-"""Called with (done, total) in milliseconds."""
-
 
 class Timing(NamedTuple):
     fsync: Latencies
@@ -66,14 +61,20 @@ def measure(directory: Path, write_bytes: int, duration_s: float, progress: Prog
     Raises WalError if the disk fails, and OSError.
     """
     assert 0 < write_bytes <= MAX_WRITE_BYTES
-    with _log_in_use(directory) as log:
+    with (
+        scratch_directory("doctor", directory) as scratch,
+        closing(Wal.create(scratch, b"raftkv doctor", segment_bytes=SEGMENT_BYTES)) as wal,
+    ):
+        _append(wal, 1, bytes(SEGMENT_BYTES - 4096))  # fills the first segment
+        while wal.maintain():
+            pass  # writes zeros into the second
         # Random, so that no layer below can compress it.
         data = os.urandom(write_bytes)
         samples: list[float] = []
         started = now = perf_counter()
         reported = 0.0
         while now - started < duration_s or not samples:
-            samples.append(log.append(data))
+            samples.append(_append(wal, 2 + len(samples), data))
             now = perf_counter()
             if progress is not None and now - reported > 0.1:
                 reported = now
@@ -81,38 +82,12 @@ def measure(directory: Path, write_bytes: int, duration_s: float, progress: Prog
         return Timing(Latencies.of(samples), now - started)
 
 
-class _Log:
-    """A `Wal` that keeps only the last entry."""
-
-    def __init__(self, wal: Wal) -> None:
-        self._wal = wal
-        self._index = 0
-
-    def append(self, data: bytes) -> float:
-        """Seconds that the sync took."""
-        self._index += 1
-        self._wal.stage(None, [Entry(1, self._index, data=data)])
-        sync_s = self._wal.sync().sync_s
-        self._wal.release_before(self._index)  # so that segments are recycled
-        return sync_s
-
-
-@contextmanager
-def _log_in_use(directory: Path) -> Iterator[_Log]:
-    """A WAL whose segments have been written to before, as in a member that has been running for a while."""
-    scratch = Path(tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=directory))
-    try:
-        wal = Wal.create(scratch, b"raftkv doctor", segment_bytes=SEGMENT_BYTES)
-        try:
-            log = _Log(wal)
-            log.append(bytes(SEGMENT_BYTES - 4096))  # fills the first segment
-            while wal.maintain():
-                pass  # writes zeros into the second
-            yield log
-        finally:
-            wal.close()
-    finally:
-        shutil.rmtree(scratch)
+def _append(wal: Wal, index: int, data: bytes) -> float:
+    """Returns the seconds that the sync took."""
+    wal.stage(None, [Entry(1, index, data=data)])
+    sync_s = wal.sync().sync_s
+    wal.release_before(index)  # so that segments are recycled
+    return sync_s
 
 
 # --- findings ---------------------------------------------------------------------------------------------------------

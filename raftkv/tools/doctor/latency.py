@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 FEW_SAMPLES: Final = 100
 """With fewer samples, p99 is just the slowest one."""
+
+Progress = Callable[[int, int], None]
+"""Called with (done, total) in milliseconds."""
 
 
 class Latencies(NamedTuple):

@@ -9,13 +9,13 @@ import math
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from http.client import BadStatusLine
 from time import perf_counter
 from typing import Final, NamedTuple
 
 from raftkv.config.urls import Url
-from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, milliseconds
+from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, Progress, milliseconds
 from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
 SLOW_P99_S: Final = 0.010
@@ -29,9 +29,6 @@ _PAGE: Final = "/version"
 _CHECK_ADDRESS: Final = (
     "Check that the member is running, that it listens on this address, and that no firewall blocks the port"
 )
-
-Progress = Callable[[int, int], None]
-"""Called with (done, total) in milliseconds."""
 
 
 class RoundTrips(NamedTuple):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config.loader import DEFAULT_QUOTA_BYTES
 from raftkv.config.shared import FILE, NAMES, PRIORITY, SENSITIVE, redacted
-from raftkv.config.urls import Url
+from raftkv.config.urls import Url, is_ip
 from raftkv.observability.health.commands import COMPOSE, LOCAL, SYSTEMD, Commands, legend
 from raftkv.observability.health.drift import QUOTA
 from raftkv.observability.health.readings import is_etcd, quota_bytes
@@ -114,7 +113,7 @@ def _merged(reports: Sequence[Mapping[str, str]]) -> tuple[dict[str, str], list[
 
 
 def _quota_of(member: MemberView) -> dict[str, str]:
-    """The one setting that etcd reports."""
+    """The one setting that etcd reports, and that a member's pages show without a login."""
     assert member.report is not None, "only members that responded"
     quota = quota_bytes(member.report) or (-1 if member.report.is_raftkv else DEFAULT_QUOTA_BYTES)
     return {} if quota == DEFAULT_QUOTA_BYTES else {QUOTA: str(quota)}
@@ -151,10 +150,4 @@ def _client_url(view: ClusterView, old: MemberView | None, host: str) -> str:
 
 def _listen(url: Url) -> str:
     """A listen URL needs an IP address, not a host name."""
-    if url.is_unix:
-        return str(url)
-    try:
-        ipaddress.ip_address(url.host)
-    except ValueError:
-        return str(Url(url.scheme, "0.0.0.0", url.port))
-    return str(url)
+    return str(url if url.is_unix or is_ip(url.host) else Url(url.scheme, "0.0.0.0", url.port))

@@ -514,7 +514,7 @@ def test_an_unusable_ca_bundle_is_named(bucket: Bucket, tmp_path: Path, content:
 # --- settings ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("form", ["{}\n", "{}\r", " {} ", '"{}"', "'{}'\r\n", "\ufeff{}"])
+@pytest.mark.parametrize("form", ["{}\n", "{}\r", " {} ", '"{}"', "'{}'\r\n", "\ufeff{}", "\u201c{}\u201d"])
 def test_values_are_read_as_secrets_and_env_files_deliver_them(
     bucket: Bucket, form: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -573,7 +573,7 @@ def test_a_debug_log_has_no_secret(bucket: Bucket, caplog: pytest.LogCaptureFixt
         ("AWS_ACCESS_KEY_ID", "test\nkey"),
         ("AWS_ACCESS_KEY_ID", ""),
         ("AWS_SECRET_ACCESS_KEY", "\n"),
-        ("AWS_SESSION_TOKEN", "\u201ctoken\u201d"),
+        ("AWS_SESSION_TOKEN", "to\u2013ken"),
         ("AWS_SERVER_SIDE_ENCRYPTION", "true"),
         ("AWS_SSE_CUSTOMER_KEY_BASE64", ""),
         ("AWS_SSE_CUSTOMER_KEY_BASE64", "not base64"),
