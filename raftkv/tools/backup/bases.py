@@ -81,29 +81,29 @@ def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients)
     return base._replace(size_bytes=size_bytes, sha256=_sha256(destination), encrypted_to=" ".join(recipients))
 
 
-def fetch(target: Target, base: Base, path: Path, hint: str = "", identities: Identities = NO_IDENTITIES) -> None:
-    """Download a base snapshot to `path`, decrypted. `hint`: what to do if it is corrupt.
+def fetch(target: Target, base: Base, path: Path, identities: Identities = NO_IDENTITIES) -> None:
+    """Download a base snapshot to `path`, decrypted.
 
     Raises CorruptBackup, TargetError, EncryptionError, and OSError if the disk is full."""
     with path.open("wb") as file:
         if not base.recipients:
-            file.writelines(chunks(target, base, hint))
+            file.writelines(chunks(target, base))
             return
         identities.require(base.recipients, base.name)
         try:
-            identities.decrypt(chunks(target, base, hint), file.write, base.name)
+            identities.decrypt(chunks(target, base), file.write, base.name)
         except (CorruptCiphertext, EncryptionError) as error:  # the key is right, so a mismatch is a corrupt header
-            raise CorruptBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from error
+            raise CorruptBackup(f"{base.name} is corrupt: it cannot be decrypted with its key") from error
 
 
-def chunks(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
+def chunks(target: Target, base: Base) -> Iterator[bytes]:
     """The content of a base snapshot. Raises TargetError, and CorruptBackup after the last chunk."""
     digest = sha256()
     for chunk in target.chunks(base.name):
         digest.update(chunk)
         yield chunk
     if digest.hexdigest() != base.sha256:
-        raise CorruptBackup(f"{base.name} is corrupt: its SHA-256 does not match", hint)
+        raise CorruptBackup(f"{base.name} is corrupt: its SHA-256 does not match")
 
 
 def read_back(target: Target, base: Base) -> None:

@@ -206,7 +206,7 @@ def replay_from(
     Raises CorruptBackup, TargetError, EncryptionError, BackendError, OSError."""
     found = Plan(generation, base, None)
     with scratch_directory("replay", work_dir) as scratch:
-        bases.fetch(target, base, scratch / "base", identities=identities)
+        bases.fetch(target, base, scratch / "base", identities)
         with closing(_open(target, found, RestorePoint(last_index=last_index), scratch, identities)) as replay:
             first, replay.proves = replay.state, proves
             _replay_log(target, found, replay, None, identities)
@@ -235,25 +235,25 @@ def _open(target: Target, found: Plan, point: RestorePoint, directory: Path, ide
 def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities) -> Base:
     """The base of the plan. If it is corrupt or missing, an earlier one from which the log reaches it."""
     generation, wanted = found.generation, found.base
-    failure: CorruptBackup | None = None
+    problem = ""
     for base in reversed(generation.bases):
         if not base.last_index <= wanted.last_index <= generation.reach(base.last_index):
             continue
         try:
-            bases.fetch(target, base, path, "Restore an earlier point in time", identities)
+            bases.fetch(target, base, path, identities)
         except CorruptBackup as error:
-            failure = failure or error
+            problem = problem or error.text
         except EncryptionError:
-            if failure is None:  # else the key is only wrong for this substitute
+            if not problem:  # else the key is only wrong for this substitute
                 raise
         except TargetError:
             if base.name in target.names():
                 raise
-            failure = failure or CorruptBackup(f"{base.name} is missing", "Restore an earlier point in time")
+            problem = problem or f"{base.name} is missing"
         else:
             return base
-    assert failure is not None
-    raise failure
+    assert problem, "the base of the plan was tried"
+    raise CorruptBackup(problem, "Restore an earlier point in time")
 
 
 def _too_early(target: Target, generations: Sequence[Generation]) -> BackupError:

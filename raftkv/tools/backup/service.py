@@ -477,11 +477,9 @@ class Service:
         while True:
             every_s = self._schedule.base_every_s
             left_s = self._health.base_s + every_s - time.time()  # more than every_s if the clock was set back
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(min(max(0.0, left_s), every_s)):
                     await self._base_due.wait()
-            except TimeoutError:
-                pass
             if self._position.last_index:
                 async with self._snapshotting:
                     await self._take_base()

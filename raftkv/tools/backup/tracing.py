@@ -47,7 +47,7 @@ def _terms_from(
     target: Target, generation: Generation, base: Base, work_dir: Path | None, identities: Identities
 ) -> list[TermStart]:
     with unnamed_file(work_dir) as path:
-        bases.fetch(target, base, path, identities=identities)
+        bases.fetch(target, base, path, identities)
         records = list(bases.terms_of(path))
     position = base.position
     for log in generation.chain(base.last_index):

@@ -29,7 +29,6 @@ class DirectoryTarget:
     def __init__(self, location: str) -> None:
         """Raises BackupError if there is no such directory."""
         self._root: Final = Path(location)
-        self._lock_fd = -1
         self._written: Final[set[Path]] = set()
         """Directories that were written to. It is an error if one of them disappears."""
         self._directories: Final = threading.Lock()
@@ -47,9 +46,9 @@ class DirectoryTarget:
     def claim(self) -> None:
         """Locks the directory until the process exits. Raises BackupError."""
         with self._explained("lock"):
-            self._lock_fd = os.open(self._root / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            fd = os.open(self._root / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
-                fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise BackupError(
                     f"another backup service is writing to {self._root}", "Stop it, or give this one another directory"
