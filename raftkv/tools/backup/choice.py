@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from raftkv.display.units import counted
 from raftkv.storage.backend import BackendError
 from raftkv.storage.encryption import EncryptionError
 from raftkv.tools.backup.catalog import last_states, restorable
@@ -58,7 +59,6 @@ def choose(
 def _keys(target: Target, generation: Generation, work_dir: Path | None, identities: Identities) -> str:
     """Only a replay gives the number: the last base may be a day old, or from before the first write."""
     try:
-        count = last_keys(target, generation, work_dir, identities)
+        return counted(last_keys(target, generation, work_dir, identities), "key")
     except (BackupError, EncryptionError, BackendError, OSError) as failure:
         return f"unknown keys ({getattr(failure, 'text', failure)})"
-    return f"{count:,} key{'s' * (count != 1)}"

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.client import EtcdError, OutcomeUnknown, Unavailable
+from raftkv.client import EtcdError, NotFound, OutcomeUnknown, Unavailable
 from raftkv.errors import StartError
 
 if TYPE_CHECKING:
@@ -31,11 +32,8 @@ def swap_members(client: Client, plan: Plan, notify: Callable[[str], None]) -> i
     A member that is started without data may take either step first.
     """
     if (old := plan.old) is not None:
-        try:
+        with suppress(NotFound):
             _retry_while_unhealthy(lambda: client.members.remove(old.id))
-        except EtcdError as rejection:
-            if "member not found" not in str(rejection):
-                raise
         notify(f"{old.name} ({old.id:x}) was removed.")
     if plan.new is not None:
         return plan.new.id
