@@ -8,6 +8,9 @@ from typing import Final
 RAFTKV_VERSION: Final = "0.7.0"
 """The only place that states raftkv's version. Packages and images take it from here."""
 
+OLDEST_PEER: Final = "0.7.0"
+"""The previous release: a member runs beside no older one. It is the last line of tests/e2e/releases/commits.toml."""
+
 USER_AGENT: Final = f"raftkv-client/{RAFTKV_VERSION}"
 """Of the Python client and the commands. A starting member recognizes it (api/starting.py)."""
 

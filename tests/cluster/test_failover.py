@@ -7,7 +7,7 @@ import pytest
 
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster, Member
-from tests.support.old_releases import FORMAT_1, FORMAT_2
+from tests.support.old_releases import PREVIOUS
 from tests.support.processes import Program
 from tests.support.waiting import wait_until
 
@@ -49,7 +49,7 @@ def test_leader_and_follower_killed_under_load(failover_cluster: Cluster) -> Non
 
 
 @pytest.mark.beyond_etcd("etcd lets a write that was lost with its leader time out")
-@pytest.mark.parametrize("version", [None, FORMAT_2, FORMAT_1])
+@pytest.mark.parametrize("version", [None, PREVIOUS])
 def test_writes_lost_with_the_leader_are_applied_once(
     new_cluster: NewCluster, subject_program: Program, request: pytest.FixtureRequest, version: str | None
 ) -> None:

@@ -4,7 +4,6 @@ The simulator covers crashes between the steps, and two of five members.
 """
 
 import json
-import shutil
 from collections.abc import Callable
 from urllib.request import urlopen
 
@@ -18,7 +17,6 @@ from tests.support.auth_calls import AuthCalls
 from tests.support.cli import run_cli
 from tests.support.cluster import NOT_REPLACING, Cluster, Member, when_healthy, when_in_sync
 from tests.support.elections import STABLE_LEADER
-from tests.support.old_releases import Releases
 from tests.support.processes import RAFTKV, START_S, free_port
 from tests.support.secure import ADMIN, SecureCluster
 from tests.support.waiting import wait_until
@@ -399,21 +397,3 @@ def test_empty_members_take_the_data_of_the_one_that_was_restored(
     for each in cluster.start().members:
         assert each.client.value(b"kept") == (b"v" if has_keys else None)
         assert each.client.calls.Auth.RoleList(AuthRoleListRequest(), timeout=START_S).roles == ["kept"]
-
-
-def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: Releases) -> None:
-    cluster = new_cluster(3, AT_ONCE, program=releases("0.3.0"), failover=True).start()
-    lost, other = cluster.members[:2]
-    cluster.leader().client.put(b"kept")
-    lost.kill9()
-    shutil.rmtree(lost.data_dir)
-    lost.program = RAFTKV
-    lost.spawn()
-    _waits(lost, "Replace it by hand")
-    status = run_cli(("status", f"--endpoints={other.endpoint}")).stdout.decode()
-    assert "2 of 3 members are up" in " ".join(status.split()), "these peers do not pass on why its ports are closed"
-
-    done = run_cli(("member", "replace", lost.name, lost.peer_url, f"--endpoints={other.endpoint}"))
-    assert done.returncode == 0, done.stderr
-    wait_until("it has applied its promotion", lambda: lost.name in _ids(lost))
-    _rejoins(cluster, lost)

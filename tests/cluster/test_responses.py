@@ -1,15 +1,9 @@
-"""A huge response costs memory only on the member that serves it, and members of different releases still agree."""
-
-from urllib.request import urlopen
+"""A huge response costs memory only on the member that serves it."""
 
 import grpc
 import pytest
 
 from raftkv.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.support.old_releases import FORMAT_2
-from tests.support.patience import PATIENCE_S
-from tests.support.processes import RAFTKV
-from tests.support.waiting import wait_until
 
 MIB = 1 << 20
 LIST = RequestOp(request_range=RangeRequest(key=b"app/", range_end=b"app0"))
@@ -40,37 +34,3 @@ def test_huge_response_is_rejected_before_anything_changes(new_cluster):
         assert member.client.value(b"written") == b"yes"
         assert peak_mib(member) < 200
     cluster.wait_same_hash()
-
-
-def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_cluster, releases):
-    cluster = new_cluster(3, program=releases(FORMAT_2)).start()
-    cluster.leader().client.put(b"app/1", b"value")
-
-    def query_every_member():
-        for member in cluster.members:
-            listed, _ = member.client.txn(TxnRequest(success=[LIST, WRITE])).responses
-            assert [kv.value for kv in listed.response_range.kvs] == [b"value"]
-        cluster.wait_same_hash()
-        assert len(cluster.serving()) == 3, cluster.logs()
-
-    def builds_no_responses_of_others(member):
-        other = cluster.others(member)[0]
-        before = ranges(member)
-        revision = other.client.txn(TxnRequest(success=[LIST, WRITE])).header.revision
-        wait_until("it has applied the txn", lambda: member.client.status().header.revision >= revision)
-        return ranges(member) == before
-
-    for member in cluster.members:
-        query_every_member()
-        assert member.terminate() == 0, member.tail()
-        member.program = RAFTKV
-        cluster.restart(member)
-        cluster.let_lead(member)
-    wait_until("responses are local", lambda: builds_no_responses_of_others(cluster.leader()))
-    query_every_member()
-    assert {member.client.status().storageVersion for member in cluster.members} == {"3.7.0"}
-
-
-def ranges(member):
-    with urlopen(f"http://{member.endpoint}/metrics", timeout=PATIENCE_S) as page:
-        return next(line for line in page.read().splitlines() if line.startswith(b"etcd_mvcc_range_total "))

@@ -13,8 +13,7 @@ from raftkv.client import Client
 from raftkv.pb import inspect_pb2
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
-from tests.support.old_releases import FORMAT_1, Releases
-from tests.support.processes import RAFTKV, START_S, Program
+from tests.support.processes import RAFTKV, START_S
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -23,9 +22,9 @@ NewCluster = Callable[..., Cluster]
 _PEER_CONNECTIONS = 'raftkv_connections_accepted_total{port="peer"}'
 
 
-def _grown(new_cluster: NewCluster, program: Program = RAFTKV) -> Cluster:
+def _grown(new_cluster: NewCluster) -> Cluster:
     """The --initial-cluster of its first member lists no other, as with kubeadm."""
-    cluster = new_cluster(1, "--strict-reconfig-check=false", program=program, failover=True).start()
+    cluster = new_cluster(1, "--strict-reconfig-check=false", failover=True).start()
     cluster.members[0].client.put(b"kept")
     for name in ("second", "third"):
         cluster.restart(cluster.add(name, cluster.members[0])[0])
@@ -85,17 +84,6 @@ def test_it_stops_for_good_when_the_others_return_and_can_rejoin(
     for each in others:
         each.wait_serving()
     _replace(cluster, first)
-
-
-def test_a_majority_of_the_first_release_stops_it(new_cluster: NewCluster, releases: Releases) -> None:
-    cluster = _grown(new_cluster, releases(FORMAT_1))
-    first, *others = cluster.members
-    first.program = RAFTKV
-    _found_again(cluster)
-    for each in others:
-        each.spawn()
-    assert first.wait_exit(START_S) == 1
-    assert "another cluster has the same id" in first.log_text()
 
 
 def test_one_leftover_member_does_not_stop_it_and_its_side_can_be_kept(new_cluster: NewCluster) -> None:

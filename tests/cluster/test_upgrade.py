@@ -1,27 +1,27 @@
-"""Rolling upgrades from earlier releases lose no acknowledged write, and clients keep working."""
+"""Upgrades lose no acknowledged write: member by member from the previous release, and with all stopped from any."""
 
-import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-import grpc
 import pytest
 
 from raftkv.client import Client
-from raftkv.config import load as load_config
 from raftkv.pb import rpc_pb2
-from raftkv.server.repair.conflict import has_conflict, record_conflict
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.server.transport.protocol import HOW_TO_UPGRADE, TEXT_PROTOCOL
+from raftkv.version import OLDEST_PEER
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.cluster.load import History, value_of
 from tests.cluster.peer_calls import call, claim
+from tests.e2e.etcdfiles.workload import log_in
+from tests.support.archive_workload import text
 from tests.support.cli import run_raising
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
-from tests.support.old_releases import FORMAT_1, FORMAT_2, PREVIOUS, Releases
+from tests.support.old_releases import COMMITS, FORMAT_2, PREVIOUS, TOO_OLD, Releases
 from tests.support.patience import PATIENCE_S
-from tests.support.processes import RAFTKV, START_S, Program, clean_environment
+from tests.support.processes import RAFTKV, START_S, Program
+from tests.support.state_dump import dump_state
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
@@ -30,7 +30,6 @@ NewCluster = Callable[..., Cluster]
 
 _SHORT_LOGS = "--snapshot-catchup-entries=50"
 _MISSED_ENTRIES = 300
-_UPGRADE_HINT = "upgrade this member first"
 _CATCH_UP_S = 60.0
 
 
@@ -59,10 +58,12 @@ def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
     assert all(kv.value == value_of(kv.key) for kv in stored)
 
 
-@pytest.mark.parametrize("version", [FORMAT_1, PREVIOUS])
-def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, releases: Releases, version: str) -> None:
+# --- beside the previous release --------------------------------------------------------------------------------------
+
+
+def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, releases: Releases) -> None:
     """Followers first, as in docs/operations/upgrading.md. Midway, one member of each release is killed."""
-    cluster, history = new_cluster(3, program=releases(version), failover=True).start(), History()
+    cluster, history = new_cluster(3, program=releases(PREVIOUS), failover=True).start(), History()
     last = cluster.leader()
     first, second = cluster.others(last)
     with ClusterLoad(cluster.members, "upgrade", history=history) as load:
@@ -78,8 +79,6 @@ def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, relea
         load.wait_more(100)
         _upgrade(cluster, last)
         load.wait_more(100)
-        for member in cluster.members:
-            member.wait_converted()
     check_all_members_have(cluster, history)
 
 
@@ -137,71 +136,10 @@ def test_emptied_first_member_rejoins_members_of_the_previous_release(
     assert first.client.value(b"kept") == b"v"
 
 
-@pytest.mark.slow
-def test_stores_keep_format_2_until_the_last_upgrade_and_are_converted_under_load(
-    new_cluster: NewCluster, releases: Releases
-) -> None:
-    """Until then a member can simply go back, and an old member can install a snapshot of a new one."""
-    cluster, history = new_cluster(3, _SHORT_LOGS, program=releases(FORMAT_2), failover=True).start(), History()
-    last = cluster.leader()
-    first, second = cluster.others(last)
-    with ClusterLoad(cluster.members, "upgrade", history=history) as load:
-        for member, program in ((first, RAFTKV), (second, RAFTKV), (first, releases(FORMAT_2)), (first, RAFTKV)):
-            load.wait_more(50)
-            _upgrade(cluster, member, program)
-        cluster.let_lead(first)
-        last.kill9()
-        load.wait_more(_MISSED_ENTRIES, _CATCH_UP_S)
-        for member in (first, second):
-            member.client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_CATCH_UP_S)
-        cluster.restart(last)
-        cluster.wait_same_hash()
-        last.wait_logged("the store was replaced by a copy")  # it did not catch up from the log
-        assert [first.store_format(), second.store_format()] == [2, 2]
-
-        _upgrade(cluster, last)
-        second.wait_logged("converting store", _CATCH_UP_S)
-        second.kill9()
-        cluster.restart(second)
-        for member in cluster.members:
-            member.wait_converted()
-        load.wait_more(50)
-    check_all_members_have(cluster, history)
-    cluster.kill9(*cluster.members)
-    assert all(check_directory(member.data_dir / "member" / "snap").has_checksums for member in cluster.members)
-
-
-def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewCluster, releases: Releases) -> None:
-    """An upgrade may pause halfway for days. A member whose state diverged would exit."""
-    cluster, history = new_cluster(3, program=releases(FORMAT_1)).start(), History()
-    new = cluster.followers()[0]
-    _upgrade(cluster, new)
-    for leader in (new, *cluster.others(new)):
-        cluster.let_lead(leader)
-        with ClusterLoad(cluster.members, leader.name, history=history) as load:
-            load.wait_more(50)
-        overwritten = leader.client.put(b"overwritten", value_of(leader.name.encode()) * 20).header.revision
-        leader.client.put(b"deleted")
-        leader.client.delete(b"deleted")
-        leader.client.compact(overwritten)
-        _check_version_dependent_results(leader)
-        cluster.wait_same_hash()
-    assert len(cluster.serving()) == 3, cluster.logs()
-    assert not _time_of_a_write(new), "write times are recorded only once all members support them"
-    for old in cluster.others(new):
-        assert _cluster_version(old) == "3.6", "the version is that of the lowest member"
-        _upgrade(cluster, old)
-    wait_until("the cluster follows 3.7", lambda: {*map(_cluster_version, cluster.members)} == {"3.7"})
-    _check_version_dependent_results(cluster.leader())
-    wait_until("write times are recorded", lambda: _time_of_a_write(new))
-    cluster.wait_same_hash()
-    assert len(cluster.serving()) == 3, cluster.logs()
-
-
 @pytest.mark.parametrize("upgraded", [1, 2])
 def test_reads_stay_linearizable_between_releases(new_cluster: NewCluster, releases: Releases, upgraded) -> None:
     """Each member leads in turn, and is paused until it is replaced, so that it resumes with reads in its sockets."""
-    cluster = new_cluster(3, program=releases("0.2.0"), failover=True).start()
+    cluster = new_cluster(3, program=releases(PREVIOUS), failover=True).start()
     for member in cluster.members[:upgraded]:
         _upgrade(cluster, member)
     with ClusterLoad(cluster.members, "mixed") as load, checked_registers(cluster.members):
@@ -216,131 +154,22 @@ def test_reads_stay_linearizable_between_releases(new_cluster: NewCluster, relea
     check_all_members_have(cluster, load.history)
 
 
-def _time_of_a_write(member: Member) -> object:
-    with client_of([member.endpoint], 30) as client:
-        return client.time_of(client.put("timed", "").revision)
-
-
-def _check_version_dependent_results(member: Member) -> None:
-    """Send requests whose results differ between releases. They go through the log, so members compare them."""
-    client = member.client
-    client.put(b"leased", lease=client.grant(600))
-    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"written"))
-    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"leased", keys_only=True))
-    wrong = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"missing", lease=4711, ignore_value=True))
-    follows_36 = _cluster_version(member) == "3.6"
-    response = client.txn(rpc_pb2.TxnRequest(success=[write, read]))
-    assert bool(response.responses[1].response_range.kvs[0].lease) is follows_36
-    with pytest.raises(grpc.RpcError, match="key not found" if follows_36 else "lease not found"):
-        client.txn(rpc_pb2.TxnRequest(success=[wrong]))
-
-
-def _cluster_version(member: Member) -> str:
-    """The cluster version, which a member returns when asked to cancel a downgrade that does not exist."""
-    return member.client.calls.Maintenance.Downgrade(
-        rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.CANCEL), timeout=PATIENCE_S
-    ).version
-
-
-def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: NewCluster, releases: Releases) -> None:
-    cluster = new_cluster(3, _SHORT_LOGS, program=releases(FORMAT_1)).start()
-    away = cluster.followers()[0]
-    away.kill9()
-    missed = _miss_entries(cluster, "missed")
-    _upgrade(cluster, away)
-    _check_has(away, missed)
-    away.wait_logged("installed snapshot from leader")
-    cluster.wait_same_hash()
-
-
-def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: NewCluster, releases: Releases) -> None:
-    """It could not read the snapshot, so it keeps serving its current data."""
-    cluster = new_cluster(3, _SHORT_LOGS, program=releases(FORMAT_1)).start()
-    away = cluster.followers()[0]
-    away.client.put(b"before")
-    away.pause()
-    for member in cluster.serving():
-        _upgrade(cluster, member)
-    missed = _miss_entries(cluster, "missed")
-    away.resume()
-    away.wait_logged(_UPGRADE_HINT)
-    cluster.leader().wait_logged("upgrade it")
-
-    missed |= _miss_entries(cluster, "missed more")
-    assert away.client.value(b"before", serializable=True) == b"v"
-    assert away.log_text().count(_UPGRADE_HINT) == 1, "it must be logged only once"
-
-    _upgrade(cluster, away)
-    _check_has(away, missed)
-    away.wait_logged("installed snapshot from leader")
-    cluster.wait_same_hash()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("through_0_3_0", [False, True], ids=["this release", "0.3.0"])
-def test_member_that_went_back_catches_up_by_snapshot(
-    new_cluster: NewCluster, releases: Releases, through_0_3_0: bool
-) -> None:
-    """0.2.0 applies the first request of a term, so it is missing from the lineage. 0.3.0 takes a later one for it, and
-    records a conflict when it gets a snapshot."""
-    newer = releases("0.3.0") if through_0_3_0 else RAFTKV
-    cluster = new_cluster(3, _SHORT_LOGS, program=newer)
-    first, older, member = cluster.members
-    older.program = releases("0.2.0")
-    cluster.start().let_lead(member)
-    member.client.put(b"before")
-    cluster.let_lead(older)
-    for program in (releases("0.2.0"), newer):
+def test_members_of_both_releases_install_each_others_snapshots(new_cluster: NewCluster, releases: Releases) -> None:
+    cluster = new_cluster(3, _SHORT_LOGS, program=releases(PREVIOUS)).start()
+    new, old = cluster.followers()
+    for away, leader, program in ((new, cluster.leader(), RAFTKV), (old, new, releases(PREVIOUS))):
+        cluster.let_lead(leader)
+        away.kill9()
+        missed = _miss_entries(cluster, away.name)
+        _upgrade(cluster, away, program)
+        _check_has(away, missed)
+        away.wait_logged("installed snapshot from leader")
         cluster.wait_same_hash()
-        assert member.terminate() == 0, member.tail()
-        older.client.put(b"meanwhile")
-        _upgrade(cluster, member, program)
-    cluster.wait_same_hash()
-    applied = member.client.status().raftAppliedIndex
-    cluster.let_lead(first)
-    _upgrade(cluster, older, newer)
-    cluster.wait_same_hash()
-    assert member.terminate() == 0, member.tail()
-    missed = _miss_entries(cluster, "missed")
-    if through_0_3_0:
-        record_conflict(load_config([f"--data-dir={member.data_dir}"], {}), applied)
-
-    _upgrade(cluster, member)
-    _check_has(member, missed)
-    member.wait_logged("installed snapshot from leader")
-    assert not has_conflict(member.data_dir)
-    member.client.put(b"no alarm rejects this")
-    cluster.wait_same_hash()
-
-
-def test_upgraded_member_is_rolled_back_without_loss(new_cluster: NewCluster, releases: Releases) -> None:
-    """The procedure in docs/operations/upgrading.md, while a member of the first release is still running."""
-    cluster = new_cluster(3, program=releases(FORMAT_1)).start()
-    member = cluster.followers()[0]
-    _upgrade(cluster, member)
-    written = {b"meanwhile": cluster.leader().client.put(b"meanwhile", value_of(b"meanwhile")).header.revision}
-    _check_has(member, written)
-    assert member.terminate() == 0, member.tail()
-
-    member.program = releases(FORMAT_1)
-    member.spawn()
-    assert member.wait_exit(START_S) != 0, "it cannot read the newer store"
-    assert "start the raftkv version that wrote it" in member.log_text()
-    *python, serve = releases(FORMAT_1).command
-    assert serve == "serve"
-    command = [*python, "rebuild", f"--data-dir={member.data_dir}", f"--from={cluster.leader().peer_url}"]
-    done = subprocess.run(
-        command, capture_output=True, text=True, timeout=START_S, check=False, env=clean_environment()
-    )
-    assert done.returncode == 0, done.stderr
-    cluster.restart(member)
-    _check_has(member, written)
-    cluster.wait_same_hash()
 
 
 def test_lease_checkpoints_hold_during_a_rolling_upgrade(new_cluster: NewCluster, releases: Releases) -> None:
     """An old leader, which need not have the gate, resumes from a new one's checkpoints, and resets them on renewal."""
-    cluster, ttl_s = new_cluster(3, program=releases("0.5.0")).start(), 40
+    cluster, ttl_s = new_cluster(3, program=releases(PREVIOUS)).start(), 40
     new, old = cluster.followers()
     _upgrade(cluster, new)
     cluster.let_lead(new)
@@ -356,4 +185,109 @@ def test_lease_checkpoints_hold_during_a_rolling_upgrade(new_cluster: NewCluster
     cluster.let_lead(new)
     assert ttl_s - 1 - (time.monotonic() - renewed_s) <= new.client.time_to_live(late).TTL
     assert 0.75 * ttl_s > new.client.time_to_live(dead).TTL
+    cluster.wait_same_hash()
+
+
+# --- older releases ---------------------------------------------------------------------------------------------------
+
+
+def _modified_ns(member: Member) -> dict[Path, int]:
+    files = [each for folder in ("snap", "wal") for each in (member.data_dir / "member" / folder).glob("*")]
+    return {each: each.stat().st_mtime_ns for each in files}
+
+
+def _check_refuses_to_start(member: Member) -> None:
+    """With this release. The member is stopped, and keeps its program and its data."""
+    before, program, member.program = _modified_ns(member), member.program, RAFTKV
+    member.spawn()
+    assert member.wait_exit(START_S) == 1
+    assert f"needs {OLDEST_PEER} or later on all members" in member.log_text()
+    assert HOW_TO_UPGRADE in member.log_text()
+    assert _modified_ns(member) == before
+    member.program = program
+
+
+@pytest.mark.parametrize("version", COMMITS)
+def test_a_cluster_of_any_release_is_upgraded_with_all_members_stopped(
+    new_cluster: NewCluster, releases: Releases, version: str
+) -> None:
+    """One member lags by more than the log, one is killed, and one stops cleanly."""
+    cluster = new_cluster(3, _SHORT_LOGS, program=releases(version), failover=True).start()
+    lagging = cluster.followers()[0]
+    lagging.client.put(b"leased", lease=lagging.client.grant(3600))
+    lagging.kill9()
+    if version not in (PREVIOUS, FORMAT_2):  # run from its sources, FORMAT_2 reports the installed version
+        _check_refuses_to_start(lagging)
+    _miss_entries(cluster, "missed")
+    killed, stopped = cluster.serving()
+    killed.client.compact(killed.client.put(b"large", text("large", 50_000)).header.revision)
+    killed.client.delete(b"missed/00000", b"missed/00010")
+    with client_of([killed.endpoint], PATIENCE_S) as client:
+        client.auth.add_user("root", "secret")
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
+    log_in(killed.client, "root", "secret")
+    expected = dump_state(killed.client)
+    killed.kill9()
+    assert stopped.terminate() == 0, stopped.tail()
+
+    for member in cluster.members:
+        member.program = RAFTKV
+        member.spawn()
+    for member in cluster.members:
+        member.wait_serving()
+        log_in(member.client, "root", "secret")
+        assert dump_state(member.client) == expected
+        assert HOW_TO_UPGRADE not in member.log_text()
+    cluster.wait_same_hash()
+    assert len({member.client.calls.Maintenance.Hash(rpc_pb2.HashRequest()).hash for member in cluster.members}) == 1
+
+
+def test_a_member_that_skips_a_release_refuses_to_start_and_is_upgraded_in_steps(
+    new_cluster: NewCluster, releases: Releases
+) -> None:
+    cluster = new_cluster(3, program=releases(TOO_OLD), failover=True).start()
+    member = cluster.followers()[0]
+    written = {b"before": member.client.put(b"before", value_of(b"before")).header.revision}
+    assert member.terminate() == 0, member.tail()
+    _check_refuses_to_start(member)
+    aside = member.data_dir.rename(member.data_dir.with_name("aside"))
+    _check_refuses_to_start(member)  # instead of having itself replaced
+    member.wipe()
+    aside.rename(member.data_dir)
+
+    cluster.restart(member)
+    for program in (releases(PREVIOUS), RAFTKV):
+        for each in cluster.members:
+            _upgrade(cluster, each, program)
+    _check_has(member, written)
+    cluster.wait_same_hash()
+
+
+def test_an_older_member_is_rejected_while_the_others_serve_and_restart(
+    new_cluster: NewCluster, releases: Releases
+) -> None:
+    """One is left behind by an upgrade with all stopped, and another one is added."""
+    cluster = new_cluster(3, "--strict-reconfig-check=false", program=releases(TOO_OLD), failover=True).start()
+    first, second, left = cluster.members
+    cluster.kill9(*cluster.members)
+    cluster.members.remove(left)
+    first.program = second.program = RAFTKV
+    cluster.start()
+    added, _ = cluster.add("added", first, learner=True)
+    cluster.members.remove(added)
+    try:
+        for old in (left, added):
+            old.spawn()
+            old.wait_logged(TEXT_PROTOCOL)
+        first.wait_logged(f"it runs raftkv {TOO_OLD}, and this release needs {OLDEST_PEER} or later")
+        first.wait_logged(HOW_TO_UPGRADE)
+        cluster.kill9(first, second)
+        written = {b"later": cluster.start().leader().client.put(b"later", value_of(b"later")).header.revision}
+    finally:
+        cluster.members += [left, added]
+    cluster.kill9(left, added)
+    cluster.members.remove(added)
+    _upgrade(cluster, left)
+    _check_has(left, written)
     cluster.wait_same_hash()

@@ -28,6 +28,8 @@ _ROOT: Final = Path(__file__).parents[2]
 COMMITS: Final = tomllib.loads((_ROOT / "tests/e2e/releases/commits.toml").read_text())
 """Version -> commit, oldest first."""
 PREVIOUS: Final = list(COMMITS)[-1]
+TOO_OLD: Final = list(COMMITS)[-2]
+"""The newest release beside which a member does not run."""
 
 
 def files_of(commit: str, path: str) -> bytes:

@@ -23,7 +23,7 @@ from raftkv.rpc.service import Service, UnaryWaiter
 from raftkv.server.bootstrap.discovery import discovered
 from raftkv.server.bootstrap.initial_cluster import joining, member_at, members_at, static_initial_cluster
 from raftkv.server.bootstrap.lost_member_decision import Decision, Facts, Place, decide
-from raftkv.server.bootstrap.peer_check import nothing_to_force
+from raftkv.server.bootstrap.peer_check import nothing_to_force, reject_older_peers
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
 from raftkv.server.transport.callers import new_secret, vouch
@@ -143,6 +143,8 @@ class LostMember:
             while not self._config.has_data():
                 findings = await self._look()
                 decision = decide(findings.facts)
+                if decision in (Decision.BOOTSTRAP, Decision.JOIN, Decision.REPLACE):
+                    await self._reject_older_peers(findings)
                 if decision is Decision.BOOTSTRAP:
                     return static_initial_cluster(self._config)
                 if self._config.force_new_cluster and decision is not Decision.ASK_AGAIN:
@@ -155,6 +157,12 @@ class LostMember:
             return None
         finally:
             self._status = TEXT_STARTING  # `service` is still in use while the data is opened
+
+    async def _reject_older_peers(self, findings: _Findings) -> None:
+        view = findings.survey.view
+        identity = protocol.Identity(view.cluster_id, NOBODY, 0, self._secret)
+        peers = [each for each in view.members if each.ID != findings.own.ID]
+        await reject_older_peers(identity, peers, self._tls, findings.own.peerURLs)
 
     async def _proceed(self, decision: Decision, findings: _Findings) -> None:
         """Carry out a decision after which the others are asked again."""
@@ -384,9 +392,7 @@ class LostMember:
         view, request = findings.survey.view, peer_pb2.ReplaceRequest(lost=findings.own)
         is_first = self._record(view.cluster_id, request)
         others = [each for each in view.members if each.ID != request.lost.ID and not each.isLearner]
-        wait = _Wait(
-            "the other members run a release that cannot replace it", "Replace it by hand: raftkv member replace"
-        )
+        wait = _Wait("the cluster has no other voter")
         for member in sorted(others, key=lambda each: view.leader != each.ID):
             failure = await self._call(view.cluster_id, member, request)
             if failure is None:
@@ -397,7 +403,7 @@ class LostMember:
                 # One that has caught up by a snapshot does not know the removed member's URLs.
                 hint = f"{protocol.CHECK_PEER_URL}. If that does not help, add it again: raftkv member add"
                 wait = _Wait(f"its replacement was interrupted, and {failure.text}", hint)
-            elif failure.code is not Code.UNIMPLEMENTED:
+            else:
                 hint = protocol.CHECK_PEER_URL if failure.text.startswith(protocol.TEXT_UNPROVEN) else ""
                 wait = _Wait(f"{member.name or 'the leader'} has not replaced it: {failure.text}", hint)
                 is_first = is_first and failure.code is Code.FAILED_PRECONDITION

@@ -1,8 +1,4 @@
-"""Checks that the other members are really down before --force-new-cluster removes them.
-
-A removed member stops when it learns of its removal. So if this member were forced into a new cluster while a quorum is
-still running, that quorum would stop, and its newer writes would be lost. Queries peers, and changes nothing.
-"""
+"""Checks of the running peers that may stop a start. They change nothing."""
 
 from __future__ import annotations
 
@@ -15,19 +11,41 @@ from raftkv.errors import StartError
 from raftkv.rpc.causes import Cause
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.initial_cluster import fetch_members
+from raftkv.server.bootstrap.initial_cluster import Reply, ask_member, fetch_members
+from raftkv.server.transport.protocol import HOW_TO_UPGRADE, too_old
 from raftkv.storage.backend import BackendError
 from raftkv.storage.wal import WalError
 from raftkv.system.remedies import remedy_for
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from raftkv.config import Config
+    from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport import Identity
     from raftkv.state.membership import Member
 
 
+async def reject_older_peers(
+    identity: Identity, peers: Sequence[peer_pb2.MemberRecord], tls: Tls | None, own_urls: Sequence[str] = ()
+) -> None:
+    """Raises StartError if one of them runs a release that this member would reject. See `ask_member`."""
+    replies = await asyncio.gather(*(ask_member(identity, each, tls, own_urls) for each in peers))
+    for peer, reply in zip(peers, replies, strict=True):
+        if isinstance(reply, Reply) and (reason := too_old(reply.probe.version)):
+            raise StartError(
+                f"the member {peer.name or f'{peer.ID:x}'} at {','.join(peer.peerURLs)} is too old: {reason}",
+                f"Nothing was changed, so this member can start with that release. {HOW_TO_UPGRADE}",
+            )
+
+
 async def reject_if_peers_running(config: Config, tls: Tls | None) -> None:
-    """Raises StartError if another member is running, or if this one has no data."""
+    """For --force-new-cluster: raises StartError if another member is running, or if this one has no data.
+
+    A removed member stops when it learns of its removal. So if this member were forced into a new cluster while a
+    quorum is still running, that quorum would stop, and its newer writes would be lost.
+    """
     if not config.has_data():
         if len(config.initial_cluster) != 1:  # with no member listed, discovery would find them
             raise nothing_to_force(config)

@@ -21,6 +21,7 @@ from raftkv.storage.backend import Meta, SchemaError
 from raftkv.storage.backend.integrity import salvage_table
 from raftkv.storage.backend.schema import unpack_u64
 from raftkv.system.member_paths import MemberPaths
+from raftkv.version import RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -41,11 +42,13 @@ class SavedIdentity(NamedTuple):
     peer_urls: tuple[str, ...]
     """The URLs of all other members."""
     secret: str = ""
-    """`Identity.secret`, in hex. Earlier releases wrote neither this field nor the next two."""
+    """`Identity.secret`, in hex. Releases up to 0.7.0 wrote neither this field nor the later ones."""
     digests: tuple[tuple[int, str], ...] = ()
     """`Callers.digests`."""
     vacated: tuple[tuple[int, tuple[str, ...]], ...] = ()
     """`Members.vacated`."""
+    release: str = ""
+    """The last one that has run on this data."""
 
     @property
     def for_calls(self) -> Identity:
@@ -90,15 +93,21 @@ def own_identity(data_dir: Path, ids: Ids) -> SavedIdentity:
 def salvage_identity(data_dir: Path) -> SavedIdentity | None:
     """The same from the store's last checkpoint, if those tables are intact. The store does not know where the WAL is,
     and has the data id only once the member has published it."""
-    store_dir = MemberPaths(data_dir).store
-    meta = salvage_table(store_dir, "meta")
+    meta, members = salvage_table(MemberPaths(data_dir).store, "meta"), salvage_members(data_dir)
     try:
         member_id, cluster_id = (unpack_u64(meta.get(key, b"")) for key in (Meta.MEMBER_ID, Meta.CLUSTER_ID))
-        members = [Member.from_bytes(raw) for raw in salvage_table(store_dir, "members").values()]
     except SchemaError:
         return None
     data_id = next((each.data_id for each in members if each.id == member_id), 0)
     return SavedIdentity(Ids(member_id, cluster_id, data_id), "", other_urls(members, member_id)) if members else None
+
+
+def salvage_members(data_dir: Path) -> list[Member]:
+    """As of the store's last checkpoint. Empty if that table is corrupt."""
+    try:
+        return [Member.from_bytes(raw) for raw in salvage_table(MemberPaths(data_dir).store, "members").values()]
+    except SchemaError:
+        return []
 
 
 def write_identity(data_dir: Path, identity: SavedIdentity) -> None:
@@ -112,7 +121,7 @@ class IdentityKeeper:
     def __init__(self, config: Config, booted: Booted, lifecycle: Lifecycle, tls: Tls | None) -> None:
         """`tls`: for calling members over https."""
         own = own_identity(config.data_dir, Ids(booted.member_id, booted.cluster_id, booted.data_id))
-        self._own = own._replace(wal_location=wal_location(config.data_dir, config.wal_dir))
+        self._own = own._replace(wal_location=wal_location(config.data_dir, config.wal_dir), release=RAFTKV_VERSION)
         self.identity = own.for_calls
         self.callers = Callers(booted.cluster_id, tls, own.digests)
         self.callers.changed.subscribe(self.update)

@@ -17,7 +17,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S, Reply, ask_member
 from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import BALLOT, TEXT_UNPROVEN
+from raftkv.server.transport.protocol import BALLOT, HOW_TO_UPGRADE, TEXT_UNPROVEN, too_old
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -79,9 +79,8 @@ async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], t
     term = max((each.probe.term for each in replies.values()), default=0)
     for member_id, (probe, cluster) in replies.items():
         if (probe.term, probe.leader) == (term, member_id) and _has_quorum_without(identity.member_id, cluster):
-            if not probe.last_index:
-                text = f"the leader, {name_of(known[member_id])}, runs a release that cannot help to repair a WAL"
-                raise Unrepairable(text, f"Upgrade the other members. {_OR_REPLACE}")
+            if reason := too_old(probe.version):
+                raise Unrepairable(f"the leader, {name_of(known[member_id])}, is too old: {reason}", HOW_TO_UPGRADE)
             return Promises(term, probe.last_index, frozenset(replies))
     raise StartError(f"the other members have no leader in term {term}", "Try again when `raftkv status` shows one")
 

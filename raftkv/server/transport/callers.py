@@ -36,7 +36,7 @@ Result = TypeVar("Result")
 FindUrls: TypeAlias = Callable[[], Awaitable[Sequence[str]]]
 
 _WITHOUT_KEY: Final = hashlib.sha256(b"").hexdigest()
-"""The digest for a member of 0.7.0 or earlier. It presents no key, so anybody can claim to be it while it runs."""
+"""The digest for a member of 0.7.0. It presents no key, so anybody can claim to be it while it runs."""
 WITHOUT_KEY_S: Final = 5.0
 """Such a member is called back again after this long."""
 
@@ -122,6 +122,8 @@ class Callers:
             )
         caller, digest = protocol.caller_of(call), _presented(call)
         if not is_proven:
+            if protocol.TEXT_PROTOCOL in reasons:
+                return protocol.TEXT_PROTOCOL
             upgrade = ". If it runs 0.7.0 or earlier, upgrade it" if digest == _WITHOUT_KEY else ""
             return f"{protocol.TEXT_UNPROVEN}: {'; '.join(reasons) or 'no member list has it'}{upgrade}"
         if digest == _WITHOUT_KEY:
@@ -140,7 +142,8 @@ class Callers:
             if digest == _presented(call):
                 return True
             if isinstance(digest, RpcError):
-                reasons.append(f"{url} does not lead to it ({digest.text})")
+                is_too_old = digest.text == protocol.TEXT_PROTOCOL
+                reasons.append(digest.text if is_too_old else f"{url} does not lead to it ({digest.text})")
             else:
                 reasons.append(f"{url} leads to another process")
         return False
@@ -156,9 +159,10 @@ class Callers:
                 except RpcError as failure:
                     if failure.code is not Code.UNIMPLEMENTED or caller == NOBODY:
                         raise
-                    members = await channel.unary_future(protocol.MEMBERS, b"", CONNECT_TIMEOUT_S)
-                    if peer_pb2.MembersResponse.FromString(members).cluster_id != self._cluster_id:
-                        raise
+                    metadata = protocol.Identity(self._cluster_id, NOBODY, 0).metadata(caller)
+                    probe = await channel.unary_future(protocol.PROBE, b"", CONNECT_TIMEOUT_S, metadata)
+                    if protocol.too_old(peer_pb2.ProbeResponse.FromString(probe).version):
+                        return RpcError(Code.FAILED_PRECONDITION, protocol.TEXT_PROTOCOL)
                     return _WITHOUT_KEY
             return peer_pb2.VouchResponse.FromString(response).digest
         except RpcError as failure:

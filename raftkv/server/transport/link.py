@@ -28,6 +28,7 @@ from raftkv.server.transport.addresses import Addresses
 from raftkv.server.transport.bulk import PROBE_INTERVAL_S, SILENT_PROBES, BulkConnection
 from raftkv.server.transport.protocol import (
     HANDSHAKE,
+    HOW_TO_UPGRADE,
     MESSAGES,
     PROBE,
     TEXT_NO_DATA,
@@ -35,6 +36,7 @@ from raftkv.server.transport.protocol import (
     Rejected,
     error_of,
     seal,
+    too_old,
 )
 from raftkv.version import FIRST_CLUSTER_VERSION
 
@@ -396,30 +398,33 @@ class Link:
 
     def on_closed(self, code: Code, text: str) -> None:
         self._stream = None
-        self._bulk.close()
-        was_up, self.up_since_s = self.up, None
-        self.cluster_version = self.says_it_leads = self.reaches = None
-        self.can_lead = self.can_apply = self.pins = self._is_reached = False
-        self.not_serving = {}
+        was_up = self.up
+        self._go_down(text)
         if text.startswith(TEXT_NO_DATA):
             self.not_serving = {WITHOUT_DATA: f"it is waiting without data{text.removeprefix(TEXT_NO_DATA)}"}
         if self._closed:
             return
         if self._channel is not None and self._channel.refused:
             self.refused_s = self._loop.time()
-        if was_up:
-            self.disconnects += 1
-            self._down_since_s = self._loop.time()
-            self._next_report_s = self._down_since_s + REPORT_EVERY_S
-            fields = {"peer": f"{self.peer_id:x}", "reason": text}
-            _log.warning("lost connection to peer", extra={"kv": fields})
-            self._owner.on_link_down(self.peer_id)
         rejection = error_of(code, text)
         if isinstance(rejection, Rejected):
             self._reject()
             self._owner.on_rejected(self.peer_id, rejection)
         elif not was_up and self._channel is not None and self._channel.state is ChannelState.READY:
             self._reject()  # some other server, or a member that is repairing its data
+
+    def _go_down(self, reason: str) -> None:
+        self._bulk.close()
+        was_up, self.up_since_s = self.up, None
+        self.cluster_version = self.says_it_leads = self.reaches = None
+        self.can_lead = self.can_apply = self.pins = self._is_reached = False
+        self.not_serving = {}
+        if was_up and not self._closed:
+            self.disconnects += 1
+            self._down_since_s = self._loop.time()
+            self._next_report_s = self._down_since_s + REPORT_EVERY_S
+            _log.warning("lost connection to peer", extra={"kv": {"peer": f"{self.peer_id:x}", "reason": reason}})
+            self._owner.on_link_down(self.peer_id)
 
     # --- round trips --------------------------------------------------------------------------------------------------
 
@@ -437,6 +442,9 @@ class Link:
             self.version = probe.version
             self.is_history_expendable = probe.is_history_expendable
             self.console_url = probe.console_url if probe.HasField("console_url") else None
+            if self.up and (reason := too_old(probe.version)):
+                # The stream stays open and unused, so the link is down until that process ends.
+                self._go_down(f"{reason}. {HOW_TO_UPGRADE}")
             if self.up:
                 self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
                 self.says_it_leads = probe.leader == self.peer_id

@@ -10,7 +10,8 @@ call carries the caller's identity as metadata, which costs nothing because the 
     raftkv-data      id of the data directory, hex   a member that lost its data is rejected
     raftkv-urls      peer URLs of the caller         a member that does not know the caller yet can still respond to it
     raftkv-protocol  version of this protocol        other versions are rejected
-    raftkv-bulk      only on the bulk connection     earlier releases ignore it, and accept any number of streams
+    raftkv-release   the caller's release            see `too_old`. Up to 0.7.0 only a probe tells it
+    raftkv-bulk      only on the bulk connection     probes report when bytes last arrived on it
 
 A Raft message on a stream is preceded by its CRC-32C: TCP's own checksum is weak, and a corrupt entry in the log could
 not be repaired.
@@ -19,6 +20,7 @@ not be repaired.
 from __future__ import annotations
 
 import hmac
+import re
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -27,6 +29,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.raft.codec import WireError, decode_message, message_parts
 from raftkv.rpc.codes import Code
+from raftkv.version import OLDEST_PEER, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -63,6 +66,7 @@ KEY_KEY: Final = "raftkv-key"
 KEY_DATA: Final = "raftkv-data"
 KEY_URLS: Final = "raftkv-urls"
 KEY_PROTOCOL: Final = "raftkv-protocol"
+KEY_RELEASE: Final = "raftkv-release"
 KEY_BULK: Final = "raftkv-bulk"
 
 TEXT_OTHER_CLUSTER: Final = "cluster ID mismatch"
@@ -70,6 +74,7 @@ TEXT_REMOVED: Final = "the member has been permanently removed from the cluster"
 TEXT_OTHER_DATA: Final = "the member has joined before with another data directory"
 TEXT_WRONG_MEMBER: Final = "another member listens on this peer URL"
 TEXT_PROTOCOL: Final = "incompatible peer protocol"
+"""Also for a release that is too old, which logs a rejection only if it knows the whole text."""
 TEXT_UNPROVEN: Final = "the caller has not shown that it is a member"
 TEXT_NOT_LEADER: Final = "not the leader"
 TEXT_NO_DATA: Final = "this member has no data yet"
@@ -79,6 +84,11 @@ CHECK_PEER_URL: Final = (
     "If two processes have the same name, stop one. Otherwise check DNS, firewalls and --listen-peer-urls"
 )
 """What to do after TEXT_UNPROVEN."""
+
+HOW_TO_UPGRADE: Final = (
+    "Upgrade in steps, all members to one release before the next; or stop all members, and start them with this "
+    "release. A single member that was left behind only needs this release"
+)
 
 LOG_OTHER_CLUSTER: Final = "request sent was ignored due to cluster ID mismatch"
 """etcd's message. Launchers look for it, at the level error."""
@@ -113,7 +123,20 @@ class Identity(NamedTuple):
             (KEY_DATA, f"{self.data_id:x}"),
             (KEY_URLS, ",".join(urls)),
             (KEY_PROTOCOL, PROTOCOL_VERSION),
+            (KEY_RELEASE, RAFTKV_VERSION),
         )
+
+
+def too_old(release: str) -> str:
+    """Why this member does not run beside a peer of that release. Empty if it does."""
+    if _minor(release) >= _minor(OLDEST_PEER):
+        return ""
+    return f"it runs raftkv {release}, and this release needs {OLDEST_PEER} or later on all members"
+
+
+def _minor(release: str) -> list[int]:
+    """Patches do not count. Early builds have versions such as 0.1.0.dev5."""
+    return [int(each) for each in re.findall(r"[0-9]{1,9}", release)[:2]]
 
 
 def key_for(secret: bytes, caller: int, callee: int) -> str:

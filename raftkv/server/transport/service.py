@@ -191,7 +191,8 @@ class PeerService:
     def _wrong_claim(self, call: Call) -> str | None:
         """Why the caller is rejected even if it is what it claims, or None."""
         identity = self._host.identity
-        if call.metadata(protocol.KEY_PROTOCOL) != protocol.PROTOCOL_VERSION:
+        release = call.metadata(protocol.KEY_RELEASE)
+        if call.metadata(protocol.KEY_PROTOCOL) != protocol.PROTOCOL_VERSION or (release and protocol.too_old(release)):
             return protocol.TEXT_PROTOCOL
         if call.metadata(protocol.KEY_CLUSTER) != f"{identity.cluster_id:x}":
             return protocol.TEXT_OTHER_CLUSTER
@@ -366,6 +367,8 @@ def _add(counts: dict[int, int], member_id: int, count: int) -> None:
 
 def _log_rejection(call: Call, reason: str) -> None:
     fields = {"peer": f"{caller_of(call):x}", "address": call.peer, "reason": reason}
+    if reason == protocol.TEXT_PROTOCOL:
+        fields["hint"] = protocol.HOW_TO_UPGRADE
     is_mismatch = reason == protocol.TEXT_OTHER_CLUSTER  # etcd's message: scripts look for it
     _log.warning(
         "request cluster ID mismatch" if is_mismatch else "rejected connection from peer", extra={"kv": fields}

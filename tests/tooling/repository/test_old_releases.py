@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.version import RAFTKV_VERSION
+from raftkv.version import OLDEST_PEER, RAFTKV_VERSION
 from tests.e2e.releases.support import ARCHIVES
 from tests.support import old_releases
 
@@ -16,6 +16,10 @@ def test_each_earlier_release_with_stored_data_has_a_commit() -> None:
     versions = {name for name in stored if "." in name}  # the oldest archives are named by commit
     assert "0.3.0" in versions
     assert versions <= {*old_releases.COMMITS, RAFTKV_VERSION}
+
+
+def test_a_member_runs_beside_the_previous_release_only() -> None:
+    assert OLDEST_PEER == old_releases.PREVIOUS, "set it in raftkv/version.py, and delete the code for older peers"
 
 
 @pytest.mark.parametrize("version", list(old_releases.COMMITS)[2:])

@@ -14,6 +14,7 @@ from raftkv.server.transport.callers import digest_of
 from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.server.transport.protocol import HANDSHAKE, key_for
 from raftkv.state.membership import Member
+from raftkv.version import RAFTKV_VERSION
 
 CLUSTER, ME, PEER, GONE, UNKNOWN = 0xC1, 0xA, 0xB, 0xD, 0xE
 MY_DATA, PEER_DATA = 0x111, 0x222
@@ -108,7 +109,7 @@ class FakeHost:
         self.messages.append(message)
 
     def probed(self) -> peer_pb2.ProbeResponse:
-        return peer_pb2.ProbeResponse(version="v", leader=PEER, term=3)
+        return peer_pb2.ProbeResponse(version=RAFTKV_VERSION, leader=PEER, term=3)
 
     def known_members(self, *, with_data_ids: bool = False) -> peer_pb2.MembersResponse:
         return peer_pb2.MembersResponse(cluster_id=CLUSTER, removed=self.members.removed)

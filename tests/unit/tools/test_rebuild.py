@@ -32,6 +32,7 @@ from raftkv.server.transport.snapshot_server import IDLE_S
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.wal import LogPosition, Wal, WalContents
 from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
+from raftkv.version import RAFTKV_VERSION
 from tests.support.stopped_member import booted, close
 from tests.unit.server.peers_support import SECRET, digests, no_inspection, peer_service
 
@@ -109,7 +110,7 @@ class _Host:
         return ()
 
     def probed(self) -> peer_pb2.ProbeResponse:
-        return peer_pb2.ProbeResponse(leader=self.identity.member_id, term=1, last_index=6)
+        return peer_pb2.ProbeResponse(version=RAFTKV_VERSION, leader=self.identity.member_id, term=1, last_index=6)
 
     def on_forwarded(self, call: Any, _request: Any) -> None:
         call.fail(Code.UNAVAILABLE, "no forwarding here")

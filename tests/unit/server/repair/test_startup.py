@@ -41,6 +41,7 @@ from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.wal import Wal, WalFormatError, files
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
+from raftkv.version import RAFTKV_VERSION
 from tests.support.patience import PATIENCE_S
 from tests.support.salvage import flip, put
 from tests.unit.server.peers_support import SECRET, digests, no_inspection, peer_service
@@ -58,7 +59,7 @@ class Peer:
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id, SECRET)
         self.members = booted.members
         self.callers = Callers(booted.cluster_id, None, digests(booted.member_id, *(each.id for each in self.members)))
-        self.probe = peer_pb2.ProbeResponse(term=TERM, last_index=LAST)
+        self.probe = peer_pb2.ProbeResponse(version=RAFTKV_VERSION, term=TERM, last_index=LAST)
         self.checksums = peer_pb2.Ballot.INTACT
         self.also_knows: list[peer_pb2.MemberRecord] = []
         loop, conf_state = asyncio.get_running_loop(), encode_conf_state(booted.applier.conf_state)
@@ -381,7 +382,7 @@ UNSAFE: Final[dict[str, Callable[[Three], object]]] = {
     ),
     "its response is malformed": lambda three: setattr(three.follower, "probed", _malformed),
     f"no leader in term {TERM + 1}": lambda three: setattr(three.follower.probe, "term", TERM + 1),
-    "runs a release that cannot help": lambda three: setattr(three.leader.probe, "last_index", 0),
+    "is too old": lambda three: setattr(three.leader.probe, "version", "0.6.0"),
     f"entry {LAST + 1} is required": lambda three: setattr(three.leader.probe, "last_index", LAST + 1),
 }
 

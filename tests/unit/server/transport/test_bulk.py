@@ -10,6 +10,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.transport import bulk
 from raftkv.server.transport import link as module
 from raftkv.server.transport.protocol import KEY_BULK, seal
+from raftkv.version import RAFTKV_VERSION
 from tests.unit.server.peers_support import ME, PEER
 from tests.unit.server.transport.test_link import FakeChannel, Harness
 
@@ -37,7 +38,9 @@ class Connected(Harness):
             while passes and self.channel.calls:
                 self.channel.respond()
             self.received_s += bool(arrives)
-            response = peer_pb2.ProbeResponse(bulk_received_s=None if arrives is None else self.received_s)
+            response = peer_pb2.ProbeResponse(
+                version=RAFTKV_VERSION, bulk_received_s=None if arrives is None else self.received_s
+            )
             self.first.respond(response=response.SerializeToString())
 
     def route(self, message: Message = APPEND) -> FakeChannel:

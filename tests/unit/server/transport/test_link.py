@@ -13,7 +13,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.transport import Link, Rejected, RejectedAsRemoved
 from raftkv.server.transport import link as module
 from raftkv.server.transport import protocol as p
-from raftkv.version import FIRST_CLUSTER_VERSION
+from raftkv.version import FIRST_CLUSTER_VERSION, RAFTKV_VERSION
 from tests.support.fakes import FakeLoop
 from tests.unit.server.peers_support import ME, MINE, PEER, PEER_DATA, FakeHost, handshake
 
@@ -467,7 +467,9 @@ def test_what_a_peer_says_about_leading_ends_with_its_connection() -> None:
     link.ask_for_leader()
     link.ask_for_leader()
     assert len(harness.channel.calls) == 1
-    response = peer_pb2.ProbeResponse(leader=PEER, leader_priority=-3, can_lead=True, pins_leader=True)
+    response = peer_pb2.ProbeResponse(
+        version=RAFTKV_VERSION, leader=PEER, leader_priority=-3, can_lead=True, pins_leader=True
+    )
     harness.channel.respond(response=response.SerializeToString())
     assert (link.says_it_leads, link.can_lead, link.pins, link.leader_priority) == (True, True, True, -3)
     harness.stream.end(Code.UNAVAILABLE, "connection lost")
@@ -485,6 +487,20 @@ def test_cluster_version_of_disconnected_peer_is_unknown() -> None:
     assert harness.link.cluster_version is None
 
 
+def test_the_link_to_an_older_release_is_down_until_that_process_ends() -> None:
+    harness = Harness()
+    link = harness.link
+    harness.connect()
+    for _ in range(2):
+        harness.tick(module.PROBE_INTERVAL_S)
+        harness.channel.respond(response=peer_pb2.ProbeResponse(version="0.6.0").SerializeToString())
+        assert (link.up, link.send(HEARTBEAT), link.disconnects, link.version) == (False, False, 1, "0.6.0")
+    harness.stream.end(Code.UNAVAILABLE, "connection lost")
+    harness.tick(module.REJECTED_RETRY_S)
+    harness.connect()
+    assert link.up
+
+
 def test_round_trips_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = Harness()
     monkeypatch.setattr(module, "perf_counter", lambda: harness.loop.time())
@@ -496,7 +512,7 @@ def test_round_trips_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (link.rtt_s, link.median_rtt_s) == (pytest.approx(0.016), pytest.approx(0.016))
     harness.tick(module.PROBE_INTERVAL_S)
     probed(harness, 0.024)
-    assert (link.rtt_s, link.version) == (pytest.approx(0.024), "v")
+    assert (link.rtt_s, link.version) == (pytest.approx(0.024), RAFTKV_VERSION)
     assert link.min_rtt_s == pytest.approx(0.016), "latency without load"
     harness.tick(module.PROBE_INTERVAL_S)
     probed(harness, 3.5)

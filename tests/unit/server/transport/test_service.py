@@ -102,6 +102,7 @@ REJECTED = [
     ({"raftkv-cluster": "0c1"}, p.TEXT_OTHER_CLUSTER),
     ({"raftkv-protocol": "2"}, p.TEXT_PROTOCOL),
     ({"raftkv-protocol": None}, p.TEXT_PROTOCOL),
+    ({"raftkv-release": "0.6.9"}, p.TEXT_PROTOCOL),
     ({"raftkv-to": "b"}, p.TEXT_WRONG_MEMBER),
     ({"raftkv-to": None}, p.TEXT_WRONG_MEMBER),
     ({"raftkv-from": "d"}, p.TEXT_REMOVED),
@@ -416,6 +417,12 @@ def test_stopping_closes_only_open_streams(harness: Harness) -> None:
 
 
 # --- rejections and framing -------------------------------------------------------------------------------------------
+
+
+def test_releases_are_compared_by_number_without_their_patch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(p, "OLDEST_PEER", "0.9.1")
+    assert all(map(p.too_old, ("0.8.7", "0.1.0.dev5+gf3c2af7", "0.0.0", "", "unknown")))
+    assert not any(map(p.too_old, ("0.9.0", "0.10.0", "1.0.0rc1")))
 
 
 @pytest.mark.parametrize(
