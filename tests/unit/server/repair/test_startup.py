@@ -29,7 +29,7 @@ from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.errors import CHECKSUMS_INTACT, Cause, Corrupt, CorruptWal
 from raftkv.server.repair import conflict, history, kept_files, rebuild, salvage, startup, survey
 from raftkv.server.repair.history import read_history
-from raftkv.server.repair.identity import SavedIdentity, other_urls, write_identity
+from raftkv.server.repair.identity import SavedIdentity, other_urls, read_identity, salvage_identity, write_identity
 from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.startup import Startup
@@ -382,7 +382,6 @@ UNSAFE: Final[dict[str, Callable[[Three], object]]] = {
     ),
     "its response is malformed": lambda three: setattr(three.follower, "probed", _malformed),
     f"no leader in term {TERM + 1}": lambda three: setattr(three.follower.probe, "term", TERM + 1),
-    "is too old": lambda three: setattr(three.leader.probe, "version", "0.6.0"),
     f"entry {LAST + 1} is required": lambda three: setattr(three.leader.probe, "last_index", LAST + 1),
 }
 
@@ -491,6 +490,17 @@ async def _expect_stop(three: Three, pattern: str, **changes: Any) -> None:
         await three.start(**changes)
     assert three.contents() == before
     assert three.repaired == []
+
+
+async def test_an_older_peer_stops_only_the_first_start_of_this_release(three: Three) -> None:
+    three.leader.probe.version = "0.6.0"
+    await _expect_stop(three, "is too old: it runs raftkv 0.6.0.*Nothing was changed.*in steps.*stop all members")
+    saved = read_identity(three.config.data_dir) or salvage_identity(three.config.data_dir)
+    assert saved is not None
+    write_identity(three.config.data_dir, saved._replace(release=RAFTKV_VERSION))
+    await three.start()
+    write_marker(three.config.data_dir, CorruptWal("a bad frame"))
+    await _expect_stop(three, "the leader, .*, is too old")
 
 
 async def test_without_a_running_peer_the_command_is_named(three: Three) -> None:

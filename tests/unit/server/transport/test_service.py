@@ -18,6 +18,7 @@ from raftkv.server.transport import protocol as p
 from raftkv.server.transport.protocol import seal, unseal
 from raftkv.server.transport.transfers import MAX_MEMBERS
 from raftkv.state.membership import Member
+from raftkv.version import RAFTKV_VERSION
 from tests.support.fakes import FakeCall
 from tests.unit.server.peers_support import (
     CLUSTER,
@@ -468,6 +469,7 @@ def test_identity_metadata_format() -> None:
         "raftkv-data": "0",
         "raftkv-urls": "http://a:1,http://b:2",
         "raftkv-protocol": "1",
+        "raftkv-release": RAFTKV_VERSION,
     }
     me = Identity(2**64 - 1, 10, 0)
     assert dict(me.metadata(11, ("http://a:1", "http://b:2"))) == expected
