@@ -20,32 +20,16 @@ ETCD_VERSION: Final = "3.7.4"
 CLUSTER_VERSION: Final = "3.7.0"
 """The highest cluster version that clients can see."""
 
-LOCAL_RESPONSES_VERSION: Final = "3.7.1"
-"""From this protocol version on, only the member that serves a client builds its response (state/apply/batch.py)."""
-
 QUOTAS_VERSION: Final = "3.7.2"
-"""From this protocol version on, prefixes may have quotas (state/apply/versions.py)."""
+"""From this cluster version on, prefixes may have quotas (state/apply/versions.py)."""
 
-CHECKSUMS_VERSION: Final = "3.7.3"
-"""From this protocol version on, all members read stores of format 3 (server/maintenance/converter.py)."""
-
-COMPRESSED_VALUES_VERSION: Final = "3.7.4"
-"""From this protocol version on, log entries may hold compressed values (state/apply/compressed_request.py)."""
-
-QUOTA_MARGINS_VERSION: Final = "3.7.5"
-"""From this protocol version on, small updates may exceed a byte quota (state/apply/prefix_quotas.py)."""
-
-PROTOCOL_VERSION: Final = QUOTA_MARGINS_VERSION
-"""The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last
-number counts changes to raftkv's own formats, and clients see 0 there."""
+PROTOCOL_VERSION: Final = "3.7.5"
+"""The cluster version that a member stores before it serves. The last number counts changes to raftkv's own formats,
+and clients see 0 there."""
 
 FIRST_CLUSTER_VERSION: Final = "3.6.0"
-"""The cluster version of members that report none: those of the first release (storage format 1)."""
+"""That of the first release, whose entries are applied as by etcd 3.6."""
 
 
 def version_parts(version: str) -> tuple[int, ...]:
     return tuple(map(int, version.split(".")))
-
-
-def etcd_version_of(protocol_version: str) -> str:
-    return f"{protocol_version.rpartition('.')[0]}.0"

@@ -21,7 +21,6 @@ from raftkv.raft import Config as RaftConfig
 from raftkv.raft import RawNode
 from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
-from raftkv.server.cluster.cluster_version import ClusterVersion
 from raftkv.server.cluster.failover import Failover
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
@@ -213,7 +212,6 @@ class Node:
             max_unapplied_bytes=MAX_UNAPPLIED_BYTES,
             pre_vote=self.config.pre_vote,
         )
-        versions = self.applier.versions
         # The initial numbers are random rather than taken from the clock, which may have been set back since the last
         # start.
         self.proposals = Proposals(
@@ -221,7 +219,6 @@ class Node:
             secrets.randbits(62),
             self.loop.time,
             self.slow_requests,
-            lambda: versions.proposal_format(self.store),
             compress=self.store.compress,
             max_queued=self.config.max_waiting_requests,
             max_queued_bytes=self.config.max_queue_bytes,
@@ -333,18 +330,9 @@ class Node:
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
         self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peer_manager.clocks_ahead_s)
-        version = ClusterVersion(
-            self.applier,
-            lambda: self.is_leader,
-            peer_manager.cluster_versions,
-            self.propose,
-            lambda: self.store.quotas is not None,
-        )
         peer_manager.store_replaced.subscribe(self._on_store_replaced)
         self._apply_stage.members_changed.subscribe(raft.on_members_changed, peer_manager.on_members_changed)
-        self._ticked.subscribe(
-            peer_manager.on_tick, self.leadership.on_tick, self._leader_priority.on_tick, version.on_tick
-        )
+        self._ticked.subscribe(peer_manager.on_tick, self.leadership.on_tick, self._leader_priority.on_tick)
 
     def _make_comparisons(self) -> None:
         """The parts that compare this member's state and data with those of its peers."""
@@ -710,7 +698,7 @@ class Node:
             self.raft,
             self.applier,
             self.members,
-            self.peer_manager.cluster_versions,
+            self.peer_manager.links,
             lambda: self.space.is_left_behind,
             retry_s=config.heartbeat_interval_ms / 1000,
             repeat_s=config.election_timeout_ms / 1000,

@@ -21,6 +21,7 @@ from tests.support.endpoints import client_of
 from tests.support.old_releases import COMMITS, FORMAT_2, PREVIOUS, TOO_OLD, Releases
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, START_S, Program
+from tests.support.quotas import quotas_of, set_quota
 from tests.support.state_dump import dump_state
 from tests.support.waiting import wait_until
 
@@ -239,6 +240,9 @@ def test_a_cluster_of_any_release_is_upgraded_with_all_members_stopped(
         log_in(member.client, "root", "secret")
         assert dump_state(member.client) == expected
         assert HOW_TO_UPGRADE not in member.log_text()
+    with Client(lagging.endpoint, user="root", password="secret", timeout=PATIENCE_S) as client:
+        set_quota(client, b"missed/", max_keys=_MISSED_ENTRIES)  # the first releases' cluster version forbids it
+        assert [each.used_keys for each in quotas_of(client)] == [_MISSED_ENTRIES - 10]
     cluster.wait_same_hash()
     assert len({member.client.calls.Maintenance.Hash(rpc_pb2.HashRequest()).hash for member in cluster.members}) == 1
 

@@ -90,7 +90,5 @@ class QuotaWorkload:
     async def _read(self, client: AsyncClient) -> None:
         found = await client.range(prefix=FIXED.prefix, serializable=True)
         simulation = self._simulation
-        # With old data the cluster version rises during the run, and a lagging member proposes in the older format.
-        is_enforced = simulation.invariants.enabled and not simulation.scenario.old_data
-        if is_enforced and len(found) > FIXED.max_keys:  # updates may exceed the byte limit
+        if simulation.invariants.enabled and len(found) > FIXED.max_keys:  # updates may exceed the byte limit
             simulation.world.violations.append(f"quota workload: a read found {len(found)} keys")

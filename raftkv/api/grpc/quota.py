@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import QUOTAS_UNSUPPORTED, Status, reject
+from raftkv.api.errors import Status
 from raftkv.pb import quota_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.state.apply.versions import Versions
     from raftkv.state.mvcc import Store
 
 _BAD_PREFIX: Final = Status(
@@ -40,10 +39,9 @@ def check_quota_set(request: quota_pb2.QuotaSetRequest) -> Status | None:
 
 
 class QuotaService:
-    def __init__(self, context: ApiContext, store: Store, versions: Versions) -> None:
+    def __init__(self, context: ApiContext, store: Store) -> None:
         self._context = context
         self._store = store
-        self._versions = versions
 
     def handlers(self) -> Handlers:
         return {
@@ -53,15 +51,7 @@ class QuotaService:
         }
 
     def _change(self, kind: int, call: Call, _request: Message, message: bytes) -> None:
-        """An older member stops at a request of an unknown kind, so the version is checked before proposing too."""
-
-        def propose(_: None) -> None:
-            if self._versions.has_quotas:
-                self._context.propose(call, kind, message)
-            else:
-                reject(call, QUOTAS_UNSUPPORTED)
-
-        self._context.authorise_up_to_date(call, self._context.auth.check_root, propose, None)
+        self._context.propose(call, kind, message)
 
     def _list(self, call: Call, _request: quota_pb2.QuotaListRequest, _message: bytes) -> None:
         self._context.authorise_up_to_date(call, self._context.auth.check_root, self._reply_list, call)

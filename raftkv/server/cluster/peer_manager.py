@@ -279,16 +279,10 @@ class PeerManager:
 
     # --- peer information ---------------------------------------------------------------------------------------------
 
-    def cluster_versions(self) -> list[str | None]:
-        """The highest version that each other member supports; None for one that has not responded yet."""
-        return [None if link is None else link.cluster_version for link in self._other_links()]
-
     def clocks_ahead_s(self) -> list[float | None]:
         """See `Link.clock_ahead_s`, for each other member."""
-        return [None if link is None else link.clock_ahead_s for link in self._other_links()]
-
-    def _other_links(self) -> list[Link | None]:
-        return [self.links.get(each.id) for each in self.members if each.id != self.identity.member_id]
+        links = [self.links.get(each.id) for each in self.members if each.id != self.identity.member_id]
+        return [None if link is None else link.clock_ahead_s for link in links]
 
     def known_members(self, *, with_data_ids: bool = False) -> peer_pb2.MembersResponse:
         """Without the data ids it is for anybody, so it tells nothing about the store."""

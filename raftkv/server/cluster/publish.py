@@ -20,16 +20,16 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.callbacks import settle
-from raftkv.server.cluster.cluster_version import due_version
 from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.state.mvcc.jump import agreed_clock, jump_target
-from raftkv.version import PROTOCOL_VERSION
+from raftkv.version import PROTOCOL_VERSION, version_parts
 
 if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.transport import Links
     from raftkv.state.apply import Applier
     from raftkv.state.membership import Members
 
@@ -49,22 +49,22 @@ class Publisher:
         raft: RaftNode,
         applier: Applier,
         members: Members,
-        cluster_versions: Callable[[], list[str | None]],
+        links: Links,
         lags_without_space: Callable[[], bool],
         *,
         retry_s: float,
         repeat_s: float,
     ) -> None:
-        """`own`: the record to publish. `cluster_versions`: see `PeerManager`. `lags_without_space`: this member is
-        lagging because its disk is full. `retry_s`: the pause after a rejection. `repeat_s`: how long to wait for a
-        result before the record is proposed again."""
+        """`own`: the record to publish. `lags_without_space`: this member is lagging because its disk is full.
+        `retry_s`: the pause after a rejection. `repeat_s`: how long to wait for a result before the record is proposed
+        again."""
         self._own = own
         self._lifecycle = raft.lifecycle
         self._rawnode = raft.core
         self._applier = applier
         self._members = members
         self._propose = raft.propose
-        self._cluster_versions = cluster_versions
+        self._links = links
         self._lags_without_space = lags_without_space
         self._retry_s = retry_s
         self._repeat_s = repeat_s
@@ -76,16 +76,17 @@ class Publisher:
         return self._applier.is_new_cluster()
 
     async def publish(self) -> None:
-        """Returns when this member may serve clients. The leader of a new cluster also decides the cluster version.
-        If the member stops first, raises the reason."""
+        """Returns when this member may serve clients. The leader of a new cluster also sets the cluster version, and
+        any member raises that of an early release. If the member stops first, raises the reason."""
         await self._apply(Kind.PUBLISH, self._own.SerializeToString())
         published_s = asyncio.get_running_loop().time()
         while not self._applier.cluster_version:
             if self._rawnode.lead == self._own.ID and not self._awaits_founders(published_s):
-                first = due_version("", self._cluster_versions()) or PROTOCOL_VERSION
-                await self._apply(Kind.CLUSTER_VERSION, first.encode("ascii"))
+                await self._apply(Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode("ascii"))
             else:
                 await self._pause()
+        if version_parts(self._applier.versions.protocol) < version_parts(PROTOCOL_VERSION):
+            await self._apply(Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode("ascii"))
 
     async def jump_if_due(self, clocks_s: Callable[[], list[float]]) -> None:
         """Call it after `publish`, by when the store has all earlier entries. Raises like that."""
@@ -114,7 +115,7 @@ class Publisher:
         published = sum(bool(each.name) for each in voters)
         if published <= len(voters) // 2:
             return True
-        connected = 1 + sum(version is not None for version in self._cluster_versions())
+        connected = 1 + sum(link.up for link in self._links)
         return published < connected and asyncio.get_running_loop().time() - since_s < self._repeat_s
 
     async def _apply(self, kind: int, message: bytes) -> None:

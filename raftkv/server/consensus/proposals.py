@@ -17,7 +17,7 @@ from raftkv.observability.recent_latency import RecentLatency
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.hooks import Hook
-from raftkv.state.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
+from raftkv.state.apply import ITEM_BYTES, encode_batch
 
 if TYPE_CHECKING:
     from raftkv.server.callbacks import Context, Finish
@@ -65,7 +65,6 @@ class _Batch:
 
 class Proposals:
     __slots__ = (
-        "_batch_format",
         "_bytes",
         "_clock",
         "_compress",
@@ -91,7 +90,6 @@ class Proposals:
         first_number: int,
         clock: Callable[[], float],
         slow: SlowRequests | None = None,
-        batch_format: Callable[[], int] = lambda: HASHED_RESPONSES,
         *,
         compress: bool = True,
         max_queued: int = 50_000,
@@ -105,7 +103,6 @@ class Proposals:
         self._member_id = member_id
         self._clock = clock
         self._slow = slow
-        self._batch_format = batch_format
         self._compress = compress
         self.max_queued = max_queued
         self.max_queued_bytes = max_queued_bytes
@@ -179,7 +176,7 @@ class Proposals:
         number = self._start(batch)
         self.batch_requests.observe(len(batch.requests))
         self.proposed.emit(number, batch.waiters)
-        data = encode_batch(self._member_id, number, batch.requests, self._batch_format(), compress=self._compress)
+        data = encode_batch(self._member_id, number, batch.requests, compress=self._compress)
         return number, data
 
     def register(self, term: int, finish: Finish[Context], context: Context, on_lost: Callable[[], None]) -> int:

@@ -38,7 +38,6 @@ from raftkv.server.transport.protocol import (
     seal,
     too_old,
 )
-from raftkv.version import FIRST_CLUSTER_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -155,9 +154,6 @@ class Link:
         self.is_history_expendable = False
         self.console_url: str | None = None
         """Empty if the peer has no console. None until it has responded once, and for an earlier release."""
-        self.cluster_version: str | None = None
-        """The highest cluster version that the peer supports; None until it has responded once, and while it is
-        disconnected: it may come back as an earlier release."""
         self.clock_ahead_s: float | None = None
         """By how much the peer's clock is ahead of this member's. None until it has responded once, and for a peer that
         does not store when revisions were written."""
@@ -416,7 +412,7 @@ class Link:
     def _go_down(self, reason: str) -> None:
         self._bulk.close()
         was_up, self.up_since_s = self.up, None
-        self.cluster_version = self.says_it_leads = self.reaches = None
+        self.says_it_leads = self.reaches = None
         self.can_lead = self.can_apply = self.pins = self._is_reached = False
         self.not_serving = {}
         if was_up and not self._closed:
@@ -446,7 +442,6 @@ class Link:
                 # The stream stays open and unused, so the link is down until that process ends.
                 self._go_down(f"{reason}. {HOW_TO_UPGRADE}")
             if self.up:
-                self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
                 self.says_it_leads = probe.leader == self.peer_id
                 self.can_lead, self.pins = probe.can_lead, probe.pins_leader
                 self.can_apply = not probe.cannot_apply

@@ -33,14 +33,13 @@ if TYPE_CHECKING:
 HASHED_RESPONSES: Final = 1
 """The format of releases before 0.2.0: the state hash covers responses, so every member builds all of them."""
 LOCAL_RESPONSES: Final = 2
-"""Only the proposer builds responses. Used once every member reads it (`Versions.batch_format`)."""
+"""Only the proposer builds responses."""
 ENFORCED_QUOTAS: Final = 3
-"""Also, writes are rejected if they exceed the quota of a prefix. A release without quotas would accept them, so it
-must not be able to read such an entry."""
+"""Also, writes are rejected if they exceed the quota of a prefix."""
 COMPRESSED_VALUES: Final = 4
 """Also, the proposer compresses large values."""
 QUOTA_MARGINS: Final = 5
-"""Also, small updates may exceed a byte quota, which an earlier release would reject. Used only while there is one."""
+"""Also, small updates may exceed a byte quota. Members propose only this format."""
 
 
 class Kind(IntEnum):
@@ -161,7 +160,7 @@ def encode_batch(
     proposer: int,
     number: int,
     requests: Sequence[tuple[int, bytes]],
-    batch_format: int = HASHED_RESPONSES,
+    batch_format: int = QUOTA_MARGINS,
     *,
     compress: bool = True,
 ) -> bytes:

@@ -28,6 +28,7 @@ class FakeNode:
         self.core = self.lifecycle = self
         self.lead = ME
         self.applier = SimpleNamespace(cluster_version="", is_new_cluster=lambda: False)
+        self.applier.versions = SimpleNamespace(protocol=PROTOCOL_VERSION)
         self.was_removed = False
         self.known = SimpleNamespace(client_urls=())
         self.members = SimpleNamespace(was_removed=lambda _id: self.was_removed, get=lambda _id: self.known)
@@ -66,7 +67,7 @@ async def publish(node: FakeNode) -> None:
         raft=parts,
         applier=parts.applier,
         members=parts.members,
-        cluster_versions=list,
+        links=(),
         lags_without_space=lambda: node.lags_without_space,
         retry_s=0.001,
         repeat_s=0.005,
@@ -84,11 +85,13 @@ async def test_member_publishes_name_urls_and_data_id() -> None:
     assert node.proposed[1][1] == PROTOCOL_VERSION.encode()
 
 
-async def test_existing_cluster_version_is_kept() -> None:
+@pytest.mark.parametrize(("stored", "is_raised"), [("3.6.0", True), (PROTOCOL_VERSION, False), ("3.10.0", False)])
+async def test_any_member_raises_an_older_cluster_version(stored: str, is_raised: bool) -> None:
     node = FakeNode()
-    node.applier.cluster_version = "3.6.0"
+    node.lead = OTHER
+    node.applier.cluster_version = node.applier.versions.protocol = stored
     await publish(node)
-    assert node.kinds == [Kind.PUBLISH]
+    assert node.proposed[1:] == [(Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode())] * is_raised
 
 
 async def test_follower_waits_for_cluster_version() -> None:

@@ -171,7 +171,7 @@ def test_duplicate_entries_do_not_use_up_wal_space(monkeypatch: pytest.MonkeyPat
     fake_wal_syncer(monkeypatch)
     harness = Harness(2, 3)
     harness.preallocate_failed, harness.available_bytes = True, 1_000_000
-    entry = Entry(2, 1, data=encode_batch(2, 1, [(Kind.PUT, bytes(600_000))]))
+    entry = Entry(2, 1, data=encode_batch(2, 1, [(Kind.PUT, bytes(600_000))], compress=False))
     for _ in range(3):
         append = Message(MessageType.APP, ME, sender=2, term=2, entries=[entry])
         assert harness.log.accepts(append.entries)

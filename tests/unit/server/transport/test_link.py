@@ -13,7 +13,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.transport import Link, Rejected, RejectedAsRemoved
 from raftkv.server.transport import link as module
 from raftkv.server.transport import protocol as p
-from raftkv.version import FIRST_CLUSTER_VERSION, RAFTKV_VERSION
+from raftkv.version import RAFTKV_VERSION
 from tests.support.fakes import FakeLoop
 from tests.unit.server.peers_support import ME, MINE, PEER, PEER_DATA, FakeHost, handshake
 
@@ -474,17 +474,6 @@ def test_what_a_peer_says_about_leading_ends_with_its_connection() -> None:
     assert (link.says_it_leads, link.can_lead, link.pins, link.leader_priority) == (True, True, True, -3)
     harness.stream.end(Code.UNAVAILABLE, "connection lost")
     assert (link.says_it_leads, link.can_lead, link.pins, link.leader_priority) == (None, False, False, -3)
-
-
-def test_cluster_version_of_disconnected_peer_is_unknown() -> None:
-    """It may come back as an earlier release, so the cluster version must not rise meanwhile."""
-    harness = Harness()
-    harness.connect()
-    harness.tick()
-    probed(harness, 0.01)
-    assert harness.link.cluster_version == FIRST_CLUSTER_VERSION
-    harness.stream.end(Code.UNAVAILABLE, "connection lost")
-    assert harness.link.cluster_version is None
 
 
 def test_the_link_to_an_older_release_is_down_until_that_process_ends() -> None:

@@ -17,6 +17,7 @@ from raftkv.pb import peer_pb2, quota_pb2, rpc_pb2
 from raftkv.raft import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType, encode_conf_change
 from raftkv.raft.codec import decode_conf_state, encode_conf_state
 from raftkv.state.apply import (
+    HASHED_RESPONSES,
     Alarms,
     Applied,
     Applier,
@@ -174,7 +175,8 @@ def machines(count: int) -> Iterator[list[Machine]]:
 
 
 def entry(index: int, requests: Sequence[Request]) -> Entry:
-    return Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests))
+    """In the format for which every response is built."""
+    return Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests, HASHED_RESPONSES))
 
 
 def change_entry(

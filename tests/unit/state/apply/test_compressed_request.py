@@ -111,14 +111,3 @@ def test_a_corrupt_entry_is_rejected_or_keeps_its_size(at, bit):
     except MalformedEntry:
         return
     assert len(message) == len(SWAP[1])
-
-
-@pytest.mark.parametrize(
-    ("version", "compresses", "batch_format"),
-    [(b"3.7.3", True, ENFORCED_QUOTAS), (b"3.7.4", True, COMPRESSED_VALUES), (b"3.7.4", False, ENFORCED_QUOTAS)],
-)
-def test_a_member_compresses_proposals_only_if_all_can_read_them(version, compresses, batch_format):
-    with machines(1) as (machine,):
-        machine.store.compress = compresses
-        machine.apply((Kind.CLUSTER_VERSION, version))
-        assert machine.applier.versions.batch_format == batch_format

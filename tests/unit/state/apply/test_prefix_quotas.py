@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
-from typing import Any
 
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry
-from raftkv.server.cluster.cluster_version import CHECK_EVERY_S, ClusterVersion
 from raftkv.state.apply import (
     LOCAL_RESPONSES,
     Kind,
@@ -30,7 +28,7 @@ from raftkv.state.mvcc import KeyNotFoundError
 from raftkv.state.mvcc.prefix_quotas import MAX_PREFIX_BYTES, MAX_QUOTAS
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import Meta, SchemaError
-from raftkv.version import COMPRESSED_VALUES_VERSION, LOCAL_RESPONSES_VERSION, QUOTA_MARGINS_VERSION, QUOTAS_VERSION
+from raftkv.version import PROTOCOL_VERSION, QUOTAS_VERSION
 from tests.unit.state.apply.support import (
     MEMBER_ID,
     TERM,
@@ -290,19 +288,8 @@ def test_the_margins_are_bounded_and_the_last_is_for_marks(machine: Machine) -> 
 
 @pytest.mark.parametrize("batch_format", [ENFORCED_QUOTAS, COMPRESSED_VALUES])
 def test_entries_of_earlier_formats_have_no_margin(machine: Machine, batch_format: int) -> None:
-    apply(machine, version(QUOTA_MARGINS_VERSION), put(b"a/1", bytes(LIMIT)), set_quota(b"a/", max_bytes=LIMIT))
+    apply(machine, version(PROTOCOL_VERSION), put(b"a/1", bytes(LIMIT)), set_quota(b"a/", max_bytes=LIMIT))
     assert not grow(machine, 1, batch_format)
-
-
-def test_margins_are_proposed_only_with_a_byte_quota_that_all_members_enforce_alike(machine: Machine) -> None:
-    for change, has_margins in (
-        (version(QUOTA_MARGINS_VERSION), False),
-        (set_quota(b"a/", max_keys=1), False),
-        (set_quota(b"b/", max_bytes=1), True),
-        (version(COMPRESSED_VALUES_VERSION), False),
-    ):
-        apply(machine, change)
-        assert (machine.applier.versions.proposal_format(machine.store) == QUOTA_MARGINS) == has_margins
 
 
 def test_margins_do_not_turn_compression_on() -> None:
@@ -315,9 +302,7 @@ def test_margins_do_not_turn_compression_on() -> None:
 
 
 def test_quotas_need_the_cluster_version_and_end_with_it(machine: Machine) -> None:
-    assert machine.applier.versions.batch_format == ENFORCED_QUOTAS
-    apply(machine, set_quota(b"a/", max_keys=1), version(LOCAL_RESPONSES_VERSION))
-    assert machine.applier.versions.batch_format == LOCAL_RESPONSES
+    apply(machine, set_quota(b"a/", max_keys=1), version("3.7.1"))
     assert apply(machine, set_quota(b"b/", max_keys=1)) == [QuotasUnsupported]
     apply(machine, version(QUOTAS_VERSION))
     restart(machine)
@@ -347,18 +332,6 @@ def test_usage_is_recounted_after_an_older_release_has_written(machine: Machine)
     apply(machine, put(b"a/2", b"long"), put(b"b"), delete(b"a/1"))
     restart(machine)
     assert usage(machine) == {b"a/": (7, 1)}
-
-
-@pytest.mark.parametrize("has_quotas", [False, True])
-def test_an_older_member_lowers_the_version_only_without_quotas(machine: Machine, has_quotas: bool) -> None:
-    proposed: list[bytes] = []
-
-    def propose(_kind: int, message: bytes, _finish: Any, _context: Any) -> None:
-        proposed.append(message)
-
-    older: list[str | None] = [LOCAL_RESPONSES_VERSION]
-    ClusterVersion(machine.applier, lambda: True, lambda: older, propose, lambda: has_quotas).on_tick(CHECK_EVERY_S)
-    assert proposed == ([] if has_quotas else [LOCAL_RESPONSES_VERSION.encode()])
 
 
 def test_the_hash_of_a_store_covers_its_quotas(machine: Machine) -> None:

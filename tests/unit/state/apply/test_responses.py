@@ -154,18 +154,13 @@ def test_many_short_scans_do_not_run_in_one_step(member, short_scan):
     assert steps >= scans * len(KEYS) // KEYS_PER_STEP
 
 
-def test_the_new_format_is_used_only_while_all_members_read_it(member):
+def test_clients_see_the_stored_cluster_version_without_its_last_number(member):
     machine = member(0)
-    assert machine.applier.versions.batch_format == HASHED_RESPONSES
-    for version, shown, batch_format in (
-        (b"3.7.1", "3.7.0", LOCAL_RESPONSES),
-        (b"3.7.0", "3.7.0", HASHED_RESPONSES),
-        (b"3.6.0", "3.6.0", HASHED_RESPONSES),
-    ):
+    for version, shown in ((b"3.7.1", "3.7.0"), (b"3.6.0", "3.6.0")):
         machine.apply((Kind.CLUSTER_VERSION, version))
         machine.backend.commit()
         machine.die()
-        assert (machine.applier.cluster_version, machine.applier.versions.batch_format) == (shown, batch_format)
+        assert machine.applier.cluster_version == shown
 
 
 def test_read_only_txn_starts_no_range_beyond_its_limit(member):
