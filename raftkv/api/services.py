@@ -135,7 +135,7 @@ class Services:
             Lock(claims).handlers(),
             election.handlers(),
             History(context, node.store, node.backend).handlers(),
-            QuotaService(context, node.store, node.applier.versions).handlers(),
+            QuotaService(context, node.store).handlers(),
             backup.handlers(),
             inspect.handlers,
         ]

@@ -46,7 +46,7 @@ class Converter:
         return self._lacked_space and not self._backend.has_checksums
 
     def on_tick(self, now: float) -> None:
-        if self._backend.has_checksums or not self._versions.reads_checksums:
+        if self._backend.has_checksums:
             return
         if self._due_s is None:
             self._due_s = now + self._wait_s

@@ -15,7 +15,7 @@ from raftkv.api.concurrency.lock_queue import Claims, oldest_claim
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.apply import HASHED_RESPONSES, Kind, encode_batch
 from raftkv.state.mvcc import RangeQuery
 from tests.support.fakes import FakeCall, FakeLoop
 from tests.unit.api.support import MEMBER_ID, TERM, FakeNode, Served, raw
@@ -93,7 +93,7 @@ class ClaimNode(FakeNode):
         """Apply all pending proposals as one entry. Without `published`, watchers miss it, as after a snapshot."""
         batch, self.waiting = self.waiting, []
         index = self.applier.index + 1
-        data = encode_batch(MEMBER_ID, index, [(kind, message) for kind, message, _, _ in batch])
+        data = encode_batch(MEMBER_ID, index, [(kind, message) for kind, message, _, _ in batch], HASHED_RESPONSES)
         applied, events, _ = self.applier.apply([Entry(TERM, index, data=data)])
         for (_, _, finish, context), result in zip(batch, applied[0].results, strict=True):
             finish(context, result)

@@ -29,7 +29,7 @@ from raftkv.server.durations import Durations
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.slow_requests import SlowRequests
-from raftkv.state.apply import Alarms, Applier, Kind, StateMachines, encode_batch
+from raftkv.state.apply import HASHED_RESPONSES, Alarms, Applier, Kind, StateMachines, encode_batch
 from raftkv.state.auth import AuthStore
 from raftkv.state.lease import Lessor
 from raftkv.state.membership import Members
@@ -198,7 +198,9 @@ class FakeNode:
     def apply(self, *requests: tuple[int, bytes]) -> list[Any]:
         """One entry; its events go to the watchers."""
         index = self.applier.index + 1
-        applied, events, _ = self.applier.apply([Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests))])
+        applied, events, _ = self.applier.apply(
+            [Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests, HASHED_RESPONSES))]
+        )
         self.hub.publish(events, self.backend.read())
         return applied[0].results
 

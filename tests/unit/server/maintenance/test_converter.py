@@ -20,7 +20,6 @@ class Harness:
 
     def __init__(self) -> None:
         self.has_checksums = False
-        self.reads_checksums = True
         self.size_bytes = 0
         self.now = 0.0
         self.attempts = 0
@@ -52,10 +51,7 @@ async def harness() -> Harness:
     return Harness()
 
 
-async def test_waits_for_all_members_and_runs_once(harness: Harness) -> None:
-    harness.reads_checksums = False
-    assert await harness.tick(3600) == 0
-    harness.reads_checksums = True
+async def test_runs_once(harness: Harness) -> None:
     harness.may_finish.clear()
     assert [await harness.tick(), await harness.tick(3600)] == [1, 1]
     harness.may_finish.set()
