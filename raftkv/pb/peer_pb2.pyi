@@ -292,9 +292,7 @@ class LeaseCheckpoints(_message.Message):
     REPLACES_LATER_TIMES_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     time_s: _builtins.int
-    """The leader's clock, as Unix time in seconds; 0: none. Older releases skip this field and find no leases, so they
-    apply the entry with the same result. That is why it is not a separate kind of request.
-    """
+    """The leader's clock, as Unix time in seconds; 0: none."""
     replaces_later_times: _builtins.bool
     """Stored timestamps later than this one came from a wrong clock, and are replaced."""
     @_builtins.property
@@ -402,34 +400,30 @@ class ProbeResponse(_message.Message):
     leader: _builtins.int
     term: _builtins.int
     cluster_version: _builtins.str
-    """The highest cluster version that the member supports, such as 3.7.0; absent (first release): 3.6.0."""
+    """The highest cluster version that the member supports. Only a leader of 0.7.0 reads it, and stores the lowest."""
     clock_ms: _builtins.int
-    """The member's clock, as Unix time in milliseconds. Absent: the member does not store when revisions were written."""
+    """The member's clock, as Unix time in milliseconds."""
     last_index: _builtins.int
-    """The end of the member's Raft log, including entries that are not synced yet. Absent from earlier releases."""
+    """The end of the member's Raft log, including entries that are not synced yet."""
     console_url: _builtins.str
-    """Where a browser finds the member's console; empty if it has none. Absent from earlier releases."""
+    """Where a browser finds the member's console; empty if it has none."""
     leader_priority: _builtins.int
-    """The member's --leader-priority. This field and the next two are absent from earlier releases."""
+    """The member's --leader-priority."""
     can_lead: _builtins.bool
     """The member serves clients, keeps up with applying, and its disk is neither full nor stalled."""
     pins_leader: _builtins.bool
     """An operator recently moved leadership from this member to the current leader, so priorities do not apply."""
     is_history_expendable: _builtins.bool
-    """Its store was created with --initial-auto-compaction-on-quota. Absent from earlier releases."""
+    """Its store was created with --initial-auto-compaction-on-quota."""
     bulk_received_s: _builtins.float
-    """When a byte last arrived on the caller's bulk connection, on the member's monotonic clock; 0: it has none. Absent
-    from earlier releases.
-    """
+    """When a byte last arrived on the caller's bulk connection, on the member's monotonic clock; 0: it has none."""
     cannot_apply: _builtins.bool
-    """The member applies no entries, for example because its disk is full. Absent from earlier releases."""
+    """The member applies no entries, for example because its disk is full."""
     @_builtins.property
-    def links(self) -> Global___ProbedLinks:
-        """Absent from earlier releases."""
-
+    def links(self) -> Global___ProbedLinks: ...
     @_builtins.property
     def not_serving(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """If the member does not serve: its conditions, as on its page /raftkv/member. Absent from earlier releases."""
+        """If the member does not serve: its conditions, as on its page /raftkv/member."""
 
     def __init__(
         self,
@@ -539,13 +533,11 @@ class MembersResponse(_message.Message):
     committed: _builtins.int
     """Nonzero if the responding member has a Raft log, and not just a bootstrap configuration."""
     token_id: _builtins.int
-    """Derived from the responding member's --initial-cluster-token. Absent from earlier releases."""
+    """Derived from the responding member's --initial-cluster-token."""
     began_empty: _builtins.bool
-    """Its log is known to begin with an empty store, not with a restored one. Absent from earlier releases."""
+    """Its log is known to begin with an empty store, not with a restored one."""
     member_id: _builtins.int
-    """The responding member, and a random number that tells its process from another with the same ids. Absent from
-    earlier releases.
-    """
+    """The responding member, and a random number that tells its process from another with the same ids. Not in 0.7.0."""
     instance_id: _builtins.int
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberRecord]: ...
@@ -553,7 +545,7 @@ class MembersResponse(_message.Message):
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def met(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The members whose data directory the responding member has seen, published or not. Absent from earlier releases."""
+        """The members whose data directory the responding member has seen, published or not."""
 
     def __init__(
         self,
@@ -732,11 +724,9 @@ class ReportResponse(_message.Message):
     page: _builtins.str
     """/raftkv/member"""
     settings: _builtins.bytes
-    """raftkvpb.SettingsResponse. Empty from earlier releases."""
+    """raftkvpb.SettingsResponse."""
     @_builtins.property
-    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___WitnessedEvent]:
-        """Empty from earlier releases."""
-
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___WitnessedEvent]: ...
     def __init__(
         self,
         *,
@@ -802,7 +792,7 @@ class OpenCopyRequest(_message.Message):
     min_index: _builtins.int
     """The snapshot must include this index."""
     schema_version: _builtins.int
-    """The newest storage format that the receiver can read; absent (first release): 1."""
+    """The newest storage format that the receiver can read."""
     def __init__(
         self,
         *,
@@ -968,7 +958,7 @@ class StateHashesResponse(_message.Message):
     APPLIED_TERM_FIELD_NUMBER: _builtins.int
     first: _builtins.int
     lineage: _builtins.bytes
-    """Where its last terms began (raftkv.state.apply.lineage), and its last applied entry. Empty in older releases."""
+    """Where its last terms began (raftkv.state.apply.lineage), and its last applied entry."""
     applied_index: _builtins.int
     applied_term: _builtins.int
     @_builtins.property

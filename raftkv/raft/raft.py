@@ -59,17 +59,13 @@ fills the network. Sending everything that fits would keep the leader busy too l
 
 NO_ACK: Final = 1
 """The `hint` of an append that only carries the commit index. The entries before it are acknowledged anyway, so this
-saves a quarter of the messages of a lone write. Earlier releases acknowledge it, which does no harm."""
+saves a quarter of the messages of a lone write."""
 
 _SCAN_BYTES: Final = 1 << 20
 """Size of each read while the log is searched for membership changes."""
 
 _FROM_LEADER: Final = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
 """Only the leader of a term sends these in that term, so their sender is the leader."""
-
-_WITHOUT_TERM: Final = frozenset({MessageType.PROP, MessageType.READ_INDEX})
-"""Forwarded client requests, which are valid for every leader if their term is 0. Only earlier releases send them
-so."""
 
 _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
@@ -195,15 +191,14 @@ class Raft:
 
     def step(self, message: Message) -> None:
         """Handle a message. Raises BadMessage, WalCorrupt, and ProposalDropped for a PROP."""
-        if message.term:
-            if message.term > self.term:
-                if not self._enter_newer_term(message):
-                    return
-            elif message.term < self.term:
-                self._respond_to_older_term(message)
-                return
-        elif message.type not in _WITHOUT_TERM:
+        if not message.term:
             raise BadMessage(f"member {message.sender} sent a {message.type.name} message without a term")
+        if message.term > self.term:
+            if not self._enter_newer_term(message):
+                return
+        elif message.term < self.term:
+            self._respond_to_older_term(message)
+            return
         kind = message.type
         if kind in _VOTE_REQUESTS:
             self._on_vote_request(message)
@@ -585,9 +580,7 @@ class Raft:
             raise ProposalDropped("no leader")
         if self.config.disable_proposal_forwarding:
             raise ProposalDropped("not the leader, and proposal forwarding is disabled")
-        forwarded = Message(MessageType.PROP, self.lead, entries=message.entries)
-        self._send(forwarded)
-        forwarded.term = message.term  # only its proposer may move a proposal to another term
+        self._send(Message(MessageType.PROP, self.lead, entries=message.entries))
 
     def _reject_proposal(self, message: Message) -> None:
         raise ProposalDropped("no leader")
@@ -1062,7 +1055,7 @@ class Raft:
     def _on_read_index(self, message: Message) -> None:
         """A request with our term proves what a heartbeat response would: its sender was still in this term after the
         read began. If the two of us are a quorum, no round is needed (docs/internals/design.md)."""
-        if message.term and self.committed_in_term and self.tracker.is_quorum_with(message.sender):
+        if self.committed_in_term and self.tracker.is_quorum_with(message.sender):
             self._respond_to_read(message.sender, self.log.committed, message.context)
         else:
             self.request_read(message.sender, message.context)

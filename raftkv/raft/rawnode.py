@@ -134,6 +134,8 @@ class RawNode:
             self._propose_as_follower(entries)
 
     def _propose_as_follower(self, entries: list[Entry]) -> None:
+        if not self._raft.term:
+            raise ProposalDropped("no leader")
         message = Message(MessageType.PROP, self._raft.id, sender=self._raft.id, term=self._raft.term, entries=entries)
         self._raft.step(message)
 

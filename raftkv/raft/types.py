@@ -128,7 +128,7 @@ class Snapshot:
 
 class MessageType(IntEnum):
     PROP = 0
-    """entries: a proposal that a follower forwards to the leader. Earlier releases send it without a term."""
+    """entries: a proposal that a follower forwards to the leader."""
     APP = 1
     """AppendEntries. entries: those after (index, log_term). commit: the leader's commit index."""
     APP_RESP = 2
@@ -147,7 +147,7 @@ class MessageType(IntEnum):
     SNAP = 9
     """InstallSnapshot."""
     READ_INDEX = 10
-    """context: a read on a follower that needs a read index. Earlier releases send it without a term."""
+    """context: a read on a follower that needs a read index."""
     READ_INDEX_RESP = 11
     """index, context: the response to READ_INDEX."""
     TRANSFER_LEADER = 12

@@ -1,8 +1,7 @@
 """Holds proposals forwarded by followers during a leadership transfer.
 
 A leader rejects proposals while it transfers leadership. If the transfer succeeds, their proposers retry them in the
-new term. But no member would resend them if it is abandoned, or if they come from an earlier release, so their clients
-would wait for the request timeout.
+new term. But no member would resend them if it is abandoned, so their clients would wait for the request timeout.
 """
 
 from __future__ import annotations

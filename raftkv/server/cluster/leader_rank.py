@@ -42,7 +42,7 @@ class Ranking:
         return not self._own_reach <= self._reach(link)
 
     def _reach(self, link: Link) -> frozenset[int]:
-        # An earlier release does not report its links, so they count neither for it nor against it.
+        # Until a peer has reported its links, they count neither for it nor against it.
         return self._own_reach if link.reaches is None else self._members & {link.peer_id, *link.reaches}
 
     def _count(self, reach: frozenset[int]) -> tuple[int, int]:

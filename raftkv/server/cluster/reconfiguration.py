@@ -5,8 +5,8 @@ leader also those that followers forwarded. `membership.checks` decides whether 
 after a change; `apply` carries it out.
 
 An earlier change may invalidate a check. So a change is checked on arrival, when it leaves the queue, and, if it was
-forwarded, by the leader. The leader replaces one that fails by the removal of member 0: every release applies that as
-"member not found", which tells the proposer that its change was rejected.
+forwarded, by the leader. The leader replaces one that fails by the removal of member 0. That is applied as "member not
+found", which tells the proposer that its change was rejected.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class _Witness(NamedTuple):
     first_s: float
     """Loop time of its first response."""
     first_last_index: int
-    """The end of the witness's log at its first response. 0 if its release does not tell."""
+    """The end of the witness's log at its first response. 0 from the first releases, which are heeded too."""
 
 
 class SplitCluster:

@@ -37,7 +37,7 @@ class TimeMarks:
         clocks_ahead_s: Callable[[], Sequence[float | None]],
     ) -> None:
         """`newest_s`: the last time in the store; None before the first. `clocks_ahead_s`: by how much the clock of
-        each other member is ahead; None if it is not known, or if the member does not store times."""
+        each other member is ahead; None if it is not known."""
         self._rawnode = rawnode
         self._proposals = proposals
         self._newest_s = newest_s
@@ -78,12 +78,10 @@ class TimeMarks:
         """The timestamp request to add to the log, if one is due."""
         if time.monotonic() < self._due_s:
             return None
-        newest_s, ahead_s = self._newest_s(), self._clocks_ahead_s()
+        newest_s = self._newest_s()
         clock_s = self.clock_s()
         now_s = int(clock_s)
         self._due_s = time.monotonic() + now_s + 1 - clock_s
-        if newest_s is None and None in ahead_s:
-            return None  # that member may run an earlier release, and all members must store the same data
         term = self._rawnode.term
         if newest_s is None or now_s > newest_s:
             self._behind = None

@@ -8,7 +8,7 @@ entry. Any member may request a check:
 2. Each member hashes its content as of that entry (`content_hashes`), and then fetches the hashes of the others.
 3. `divergence` settles a mismatch.
 
-A member that has no hash for that entry is skipped: it is down, lags, installs a snapshot, or runs an older release.
+A member that has no hash for that entry is skipped: it is down, lags, or installs a snapshot.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ MAX_POLL_S: Final = 1.0
 INITIAL_ATTEMPTS: Final = 3
 
 _LIST_ALARMS: Final = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET, alarm=rpc_pb2.CORRUPT).SerializeToString()
-"""A request that changes nothing, and that every release applies."""
+"""A request that changes nothing."""
 
 
 class ContentChecks:

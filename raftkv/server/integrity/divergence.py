@@ -244,15 +244,11 @@ class Divergence:
     async def _conclude(self, subject: Subject, tally: Tally) -> None:
         voters, own = self._raft.voters(), tally.ballots[self._raft.member_id].hash
         winner, votes = tally.winner(voters), tally.votes(voters)
-        others = [each for each, theirs in tally.hashes(tally.ballots).items() if theirs != own]
-        links = [link for link in self._links if link.peer_id in others]
         was_repeated, self._was_repeated = self._was_repeated, False
         if winner == own:
             self.won = subject
-            if subject.kind == BallotRequest.STATE:  # a peer of an older release has not seen the vote
-                await asyncio.gather(*(report_diverged([link], link.peer_id, subject.entry) for link in links))
         elif winner is not None:
-            await self._stop(subject, [link for link in links if votes.get(link.peer_id) == winner])
+            await self._stop(subject, [link for link in self._links if votes.get(link.peer_id) == winner])
         elif subject.kind == BallotRequest.CONTENT and len(votes) < len(voters) and not was_repeated:
             self._was_repeated = True
             self.undecided.emit()

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
-from raftkv.rpc.codes import Code
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
 
@@ -86,14 +85,8 @@ async def poll(links: Iterable[Link], request: BallotRequest) -> dict[int, Ballo
 async def _fetch_ballot(link: Link, request: BallotRequest) -> Ballot | None:
     try:
         return Ballot.FromString(await link.request(BALLOT, request.SerializeToString(), REQUEST_TIMEOUT_S))
-    except DecodeError:
+    except (PeerCallError, DecodeError):
         return None
-    except PeerCallError as failure:
-        if failure.code is not Code.UNIMPLEMENTED or request.kind != BallotRequest.STATE:
-            return None
-    # An older release has only state hashes, and no checksums that could fail.
-    _, hashes = await fetch_state_hashes(link, request.position, request.position)
-    return Ballot(status=Ballot.KNOWN, hash=hashes[0], checksums=Ballot.INTACT) if hashes else None
 
 
 async def report_diverged(links: Iterable[Link], member_id: int, index: int) -> None:

@@ -149,7 +149,6 @@ class BulkConnection:
         if channel is not self._channel:
             return
         self._probes_in_flight -= 1
-        self._silent_probes = 0  # releases before 0.4.0 report nothing else
         if code is Code.OK and self.up_since_s is None:
             self.stream, self.up_since_s = self._stream, self._loop.time()
 

@@ -153,10 +153,9 @@ class Link:
         """The version that the peer reports."""
         self.is_history_expendable = False
         self.console_url: str | None = None
-        """Empty if the peer has no console. None until it has responded once, and for an earlier release."""
+        """Empty if the peer has no console. None until it has responded once."""
         self.clock_ahead_s: float | None = None
-        """By how much the peer's clock is ahead of this member's. None until it has responded once, and for a peer that
-        does not store when revisions were written."""
+        """By how much the peer's clock is ahead of this member's. None until it has responded once."""
         self.leader_priority = 0
         """The peer's --leader-priority."""
         self.can_lead = False
@@ -164,13 +163,13 @@ class Link:
         self.can_apply = False
         """The peer does not report that it applies no entries. False while it is disconnected."""
         self.last_index = 0
-        """The end of the peer's Raft log, as of its last response. 0 for an earlier release."""
+        """The end of the peer's Raft log, as of its last response."""
         self.not_serving: Mapping[str, str] = {}
         """Why the peer reports that it does not serve: reasons by the names of its conditions."""
         self.pins = False
         """The peer reports that an operator chose the current leader. False while it is disconnected."""
         self.reaches: tuple[int, ...] | None = None
-        """The members with which the peer has mutual links. None while unknown, and for an earlier release."""
+        """The members with which the peer has mutual links. None while unknown."""
         self.says_it_leads: bool | None = None
         """None until the peer has responded on this connection."""
         self.refused_s = float("-inf")
@@ -437,7 +436,7 @@ class Link:
             probe = peer_pb2.ProbeResponse.FromString(response)
             self.version = probe.version
             self.is_history_expendable = probe.is_history_expendable
-            self.console_url = probe.console_url if probe.HasField("console_url") else None
+            self.console_url = probe.console_url
             if self.up and (reason := too_old(probe.version)):
                 # The stream stays open and unused, so the link is down until that process ends.
                 self._go_down(f"{reason}. {HOW_TO_UPGRADE}")
@@ -447,13 +446,12 @@ class Link:
                 self.can_apply = not probe.cannot_apply
                 self.not_serving = dict(probe.not_serving)
                 self.last_index = probe.last_index
-                self.reaches = tuple(probe.links.mutual) if probe.HasField("links") else None
-                self._is_reached = self.reaches is None or self._own_id in probe.links.outgoing
+                self.reaches = tuple(probe.links.mutual)
+                self._is_reached = self._own_id in probe.links.outgoing
                 self._bulk.check(probe)
             self.leader_priority = probe.leader_priority
             self.rtt_s = perf_counter() - sent_s
-            if probe.clock_ms:
-                self.clock_ahead_s = probe.clock_ms / 1000 + self.rtt_s / 2 - time.time()
+            self.clock_ahead_s = probe.clock_ms / 1000 + self.rtt_s / 2 - time.time()
             self._recent_rtt_s.append(self.rtt_s)
             self.round_trips.observe(self.rtt_s)
         elif code is Code.DEADLINE_EXCEEDED and self._stream is not None:

@@ -66,11 +66,11 @@ def _records(txn: ReadTxn, tables: Tables) -> Iterator[bytes]:
     yield from _with_lengths("events", ((key, decompress_event(stored)) for key, stored in tables.events.items(txn)))
     for name in _WHOLE_TABLES:
         yield from _with_lengths(name, getattr(tables, name).items(txn))
-    # Without their origin, which members of the first release do not store.
+    # Without their origin, which is missing where the first release has applied the alarm.
     yield from _with_lengths("alarms", ((key, b"") for key, _ in tables.alarms.items(txn)))
     meta = ((key, tables.meta.get(txn, key) or b"") for key in _META)
     yield from _with_lengths("meta", meta)
-    # Only if there are any, so that members of releases without quotas have the same checksum.
+    # Only if there are any, so that the checksum of a store without quotas is that of earlier releases.
     if tables.meta.get(txn, Meta.QUOTA_LIMITS) is not None:
         quotas = ((key, tables.meta.get(txn, key) or b"") for key in (Meta.QUOTA_LIMITS, Meta.QUOTA_USAGE))
         yield from _with_lengths("quotas", quotas)

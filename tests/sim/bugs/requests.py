@@ -8,6 +8,7 @@ from typing import Any
 from raftkv.api.grpc import long_read
 from raftkv.raft import Message, MessageType, RawNode, SoftState
 from raftkv.raft.raft import Raft
+from raftkv.server.cluster.inbox import ForwardedProposals
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.raft_node import RaftNode
@@ -90,13 +91,13 @@ _TWICE = "applies a write twice"
 
 @bug("a forwarded proposal is valid in later terms too", operations="move_leader", faults="depose", symptom=_TWICE)
 def proposal_without_term() -> Iterator[Replacement]:
-    forward = RawNode._propose_as_follower
+    try_propose = ForwardedProposals._try_propose
 
-    def forward_without_term(node: RawNode, entries: Any) -> None:
-        forward(node, entries)
-        node._raft.messages[-1].term = 0
+    def propose_in_this_term(forwarded: ForwardedProposals, message: Message) -> bool:
+        message.term = max(message.term, forwarded._raft.core.term)
+        return try_propose(forwarded, message)
 
-    yield RawNode, "_propose_as_follower", forward_without_term
+    yield ForwardedProposals, "_try_propose", propose_in_this_term
 
 
 @bug(

@@ -447,15 +447,14 @@ def test_late_response_of_an_old_round_is_ignored() -> None:
 
 
 @pytest.mark.parametrize(
-    ("voters", "term", "has_committed", "responds"),
-    [(3, 1, True, True), (2, 1, True, True), (4, 1, True, False), (3, 0, True, False), (3, 1, False, False)],
+    ("voters", "has_committed", "responds"), [(3, True, True), (2, True, True), (4, True, False), (3, False, False)]
 )
-def test_read_in_the_leaders_term_needs_no_round_if_the_two_are_a_quorum(voters, term, has_committed, responds):
+def test_read_in_the_leaders_term_needs_no_round_if_the_two_are_a_quorum(voters, has_committed, responds):
     solo = Solo(voters=voters)
     solo.lead(*range(2, voters + 1))
     for voter in range(2, voters + 1) if has_committed else ():
         solo.step(T.APP_RESP, voter, term=1, index=1)
-    sent = solo.step(T.READ_INDEX, 2, term=term, context=b"r")
+    sent = solo.step(T.READ_INDEX, 2, term=1, context=b"r")
     assert ([each.type for each in sent] == [T.READ_INDEX_RESP]) == responds
     assert solo.node.status().pending_reads == (not responds)
 
@@ -464,7 +463,7 @@ def test_follower_does_not_forward_reads_of_other_members() -> None:
     """The sender wrongly believes that this follower is the leader. The response would not reach the sender."""
     solo = Solo()
     solo.step(T.HEARTBEAT, 2, term=1)
-    assert solo.step(T.READ_INDEX, 3, context=b"r") == []
+    assert solo.step(T.READ_INDEX, 3, term=1, context=b"r") == []
 
 
 @pytest.mark.parametrize(
@@ -472,6 +471,7 @@ def test_follower_does_not_forward_reads_of_other_members() -> None:
     [
         Message(T.APP, 9, 2, term=1),
         Message(T.APP, 1, 1, term=1),
+        Message(T.PROP, 1, 2, entries=[Entry(0, 0)]),
         Message(T.APP, 1, 0, term=1),
         Message(T.APP, 1, 2, term=1, entries=[Entry(1, 2)]),
         Message(T.APP, 1, 2, term=2, entries=[Entry(2, 1), Entry(1, 2)]),
@@ -514,7 +514,7 @@ def test_snapshot_without_this_member_is_ignored() -> None:
 
 
 def test_rejected_proposal_of_another_member_raises_nothing() -> None:
-    assert Solo().step(T.PROP, 2, entries=[Entry(0, 0, data=b"x")]) == []
+    assert Solo().step(T.PROP, 2, term=1, entries=[Entry(0, 0, data=b"x")]) == []
 
 
 def test_proposals_of_one_call_are_accepted_together_or_not_at_all() -> None:

@@ -89,6 +89,8 @@ def request_from_a_later_term(monkeypatch) -> None:
         raft.messages += [Message(MessageType.READ_INDEX, to, raft.id, context=context) for to in raft.tracker.peers]
 
     def step(raft: Raft, message: Message, step=Raft.step) -> None:
+        if message.type is MessageType.READ_INDEX:
+            message.term = raft.term or 1
         (Raft._on_read_index_resp if message.type is MessageType.READ_INDEX_RESP else step)(raft, message)
 
     monkeypatch.setattr(Raft, "forward_read", forward_read)

@@ -87,7 +87,7 @@ def test_no_transfer(obstacle: Callable[[Harness], None]) -> None:
 @pytest.mark.parametrize(
     ("reaches", "transfers"),
     [((ME, TWO), [(10, ONE)]), ((ME,), []), (None, [])],
-    ids=["broken link", "dead member", "earlier release"],
+    ids=["broken link", "dead member", "not reported yet"],
 )
 def test_voter_that_reaches_more_takes_over_despite_priority_and_pin(reaches: Any, transfers: Any) -> None:
     harness = Harness(one=-1)

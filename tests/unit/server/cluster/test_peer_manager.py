@@ -154,7 +154,9 @@ async def test_forwarded_proposal_waits_for_next_leader(harness: Harness, held: 
     sent: list[Message] = []
     node.peer_manager.links.send = sent.extend
     own_id = harness.node.member_id
-    harness.receive(Message(MessageType.PROP, own_id, sender=harness.peer, entries=[Entry(0, 0, data=b"write")]))
+    harness.receive(
+        Message(MessageType.PROP, own_id, sender=harness.peer, term=TERM, entries=[Entry(0, 0, data=b"write")])
+    )
     harness.receive(Message(MessageType.HEARTBEAT, own_id, sender=harness.other, term=TERM))
     await asyncio.sleep(0.05)
     passed_on = [(each.to, each.entries[0].data) for each in sent if each.type is MessageType.PROP]
@@ -186,10 +188,9 @@ async def test_held_proposal_with_a_term_is_dropped_in_the_next_term(harness: Ha
 @pytest.mark.parametrize("state", ["healthy", "its disk is full", "it has stopped"])
 async def test_held_proposal_gets_same_checks_as_new_one(harness: Harness, state: str) -> None:
     node: Any = harness.node
-    harness.receive(
-        Message(MessageType.PROP, node.member_id, sender=harness.peer, entries=[Entry(0, 0, data=b"write")])
-    )
     node.rawnode._raft.become_candidate()
+    term, entries = node.rawnode.term, [Entry(0, 0, data=b"write")]
+    harness.receive(Message(MessageType.PROP, node.member_id, sender=harness.peer, term=term, entries=entries))
     node.rawnode._raft.become_leader()
     if state == "its disk is full":
         node.log_writer.accepts = lambda _entries: False

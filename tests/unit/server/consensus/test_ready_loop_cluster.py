@@ -321,7 +321,7 @@ def test_leader_proposes_while_applying_backlog(leader: Harness, monkeypatch: py
     leader.apply_queue.pause()
     for index in (2, 3, 4):
         forwarded = Entry(0, 0, data=encode_batch(OTHER, index, [(Kind.PUT, b"%d" % index)]))
-        leader.receive(Message(MessageType.PROP, ME, sender=OTHER, entries=[forwarded]))
+        leader.receive(Message(MessageType.PROP, ME, sender=OTHER, term=leader.core.term, entries=[forwarded]))
         leader.complete_sync()
         leader.receive(acknowledgement(index))
     monkeypatch.setattr(apply_queue, "MAX_WORK", 1)

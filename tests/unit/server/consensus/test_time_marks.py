@@ -56,7 +56,7 @@ class Leader:
             if kind == Kind.LEASE_CHECKPOINT:
                 request = peer_pb2.LeaseCheckpoints.FromString(message)
                 assert request.term == self.term
-                assert not request.leases, "members of earlier releases must find nothing to do"
+                assert not request.leases, "a mark saves no lease"
                 if request.replaces_later_times or self.newest_s is None or request.time_s > self.newest_s:
                     self.newest_s = request.time_s
         return requests
@@ -107,14 +107,7 @@ def test_lost_timestamp_is_retried(leader: Leader) -> None:
     assert leader.put() == MARKED
 
 
-def test_timestamps_start_when_all_members_support_them(leader: Leader) -> None:
-    """After that they continue even while a member is down."""
-    leader.ahead_s = [0.0, None]
-    assert leader.put() == UNMARKED
-    leader.advance(1)
-    leader.ahead_s = [0.0, 0.0]
-    assert leader.put() == MARKED
-    leader.advance(1)
+def test_timestamps_do_not_wait_for_unknown_clocks(leader: Leader) -> None:
     leader.ahead_s = [None, None]
     assert leader.put() == MARKED
 

@@ -44,7 +44,6 @@ class Peer:
         self.applied = applied
         self.wrong = wrong
         self.checksums = Ballot.INTACT
-        self.is_old = False
         self.reports: list[tuple[int, int]] = []
         self.requests = 0
 
@@ -57,8 +56,6 @@ class Peer:
             self.reports.append((diverged.member_id, diverged.index))
             return b""
         if path == BALLOT:
-            if self.is_old:
-                raise PeerCallError(Code.UNIMPLEMENTED, "unknown method")
             index = BallotRequest.FromString(message).position
             known = Ballot(status=Ballot.KNOWN, hash=self._hash(index), checksums=self.checksums)
             return known.SerializeToString() if index <= self.applied else b""
@@ -187,7 +184,6 @@ async def test_member_that_catches_up_in_large_jumps_still_compares() -> None:
 # --- deciding which member is wrong -----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("are_old", [False, True])
 @pytest.mark.parametrize(
     ("others", "outcome"),
     [
@@ -203,13 +199,9 @@ async def test_member_that_catches_up_in_large_jumps_still_compares() -> None:
         ([ALWAYS], "alarm"),
     ],
 )
-async def test_store_is_replaced_only_if_a_majority_has_another_hash(
-    others: list[int | None], outcome: str, are_old: bool
-) -> None:
+async def test_store_is_replaced_only_if_a_majority_has_another_hash(others: list[int | None], outcome: str) -> None:
     """This member is wrong from entry 41, and member 2 is right."""
     harness = Harness(*(Peer(2 + at, right_to) for at, right_to in enumerate(others)), right_to=40)
-    for peer in harness.peers.values():
-        peer.is_old = are_old
     harness.receive(2, 45, right=True)
     await harness.settle()
     assert [type(each) for each in harness.stop_reasons] == ([Corrupt] if outcome == "repaired" else [])
@@ -288,8 +280,7 @@ async def test_undecided_peer_is_polled_again(monkeypatch: pytest.MonkeyPatch, s
     assert not harness.tasks[0].done()
     slow.right_to, slow.applied = ALWAYS, 45
     await harness.settle()
-    assert (harness.stop_reasons, harness.alarms) == ([], [])
-    assert harness.reports == [[(2, 45)], []]
+    assert (harness.stop_reasons, harness.alarms, harness.divergence.won) == ([], [], Subject(BallotRequest.STATE, 45))
 
 
 async def test_outvoted_member_does_not_wait_for_slow_peers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -324,8 +315,7 @@ async def test_poll_with_another_hash_starts_the_vote_here_too() -> None:
 
 
 async def test_content_vote_with_a_missing_ballot_is_repeated_once_before_the_alarm() -> None:
-    harness = Harness(Peer(2), Peer(3), right_to=40)
-    harness.peers[3].is_old = True
+    harness = Harness(Peer(2), Peer(3, None), right_to=40)
     repeats: list[None] = []
     harness.divergence.undecided.subscribe(lambda: repeats.append(None))
     for index, alarms in ((45, []), (46, [0])):
@@ -348,9 +338,10 @@ async def test_only_one_investigation_runs_at_a_time() -> None:
     for index in range(41, 46):
         harness.receive(2, index, right=False)
     await harness.settle()
+    assert harness.divergence.won == Subject(BallotRequest.STATE, 41)
     harness.receive(2, 45, right=False)
     await harness.settle()
-    assert harness.reports[0] == [(2, 41), (2, 45)]
+    assert harness.divergence.won == Subject(BallotRequest.STATE, 45)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from raftkv.server.transport import bulk
 from raftkv.server.transport import link as module
 from raftkv.server.transport.protocol import KEY_BULK, seal
 from raftkv.version import RAFTKV_VERSION
-from tests.unit.server.peers_support import ME, PEER
+from tests.unit.server.peers_support import ME, ME, PEER
 from tests.unit.server.transport.test_link import FakeChannel, Harness
 
 APPEND = Message(MessageType.APP, PEER, sender=ME, term=2)
@@ -29,18 +29,17 @@ class Connected(Harness):
         if passes:
             self.round(arrives=True, passes=True)
 
-    def round(self, count: int = 1, *, arrives: bool | None = False, passes: bool = False) -> None:
-        """The peer responds to a probe on the first connection. `arrives`: it has received bytes on the second; None:
-        it does not say. `passes`: it responds to the probes there too."""
+    def round(self, count: int = 1, *, arrives: bool = False, passes: bool = False) -> None:
+        """The peer responds to a probe on the first connection. `arrives`: it has received bytes on the second.
+        `passes`: it responds to the probes there too."""
         for _ in range(count):
             while not self.first.calls:
                 self.tick()
             while passes and self.channel.calls:
                 self.channel.respond()
-            self.received_s += bool(arrives)
-            response = peer_pb2.ProbeResponse(
-                version=RAFTKV_VERSION, bulk_received_s=None if arrives is None else self.received_s
-            )
+            self.received_s += arrives
+            response = peer_pb2.ProbeResponse(version=RAFTKV_VERSION, bulk_received_s=self.received_s)
+            response.links.outgoing.append(ME)
             self.first.respond(response=response.SerializeToString())
 
     def route(self, message: Message = APPEND) -> FakeChannel:
@@ -113,15 +112,6 @@ def test_a_link_that_keeps_reconnecting_is_unstable_until_it_holds() -> None:
     assert harness.link.fault == "unstable"
     harness.round(int(bulk.STABLE_S), arrives=True, passes=True)
     assert harness.link.fault is None
-
-
-def test_an_earlier_release_shows_progress_only_by_responding() -> None:
-    harness = Connected()
-    harness.round(2 * bulk.SILENT_PROBES, arrives=None, passes=True)
-    harness.round(bulk.SILENT_PROBES - 2, arrives=None)
-    assert harness.link.is_connected
-    harness.round(arrives=None)
-    assert harness.route() is harness.first
 
 
 def test_the_second_connection_closes_with_the_first() -> None:
