@@ -26,10 +26,7 @@ _ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _NAME: Final = re.compile(r"\w[\w.+-]*")
 _PROBE: Final = """
 from raftkv.version import RAFTKV_VERSION
-try:
-    from raftkv.system.compiled import IS_COMPILED
-except ImportError:  # an older checkout
-    from raftkv.compiled import IS_COMPILED
+from raftkv.system.compiled import IS_COMPILED
 print(RAFTKV_VERSION, "compiled" if IS_COMPILED else "pure")
 """
 
