@@ -156,7 +156,7 @@ class Corrupt(StopReason):
 
 
 CHECKSUMS_INTACT: Final = "although its checksums are intact"
-"""In the text of a divergence. 0.3.0 looks for it in the marker."""
+"""In the text of a divergence. It shows the cause in a marker of 0.3.0."""
 
 
 class CorruptWal(Corrupt):

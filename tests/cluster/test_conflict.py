@@ -47,7 +47,7 @@ def test_runbook_saves_the_writes_of_the_outvoted_member(new_cluster: NewCluster
         keeper.spawn()
         assert keeper.wait_exit(START_S) != 0, start
         assert CONFLICT in keeper.tail()
-    assert "No running peer shows" in keeper.tail()
+    assert "at entry" not in keeper.log_text(), "the record has stopped it"
     wait_until("the alarm is raised", lambda: (keeper.id, rpc_pb2.CORRUPT) in away.client.alarms())
 
     places = {"/var/lib/raftkv": str(keeper.data_dir), "db2.example:2379": away.endpoint}

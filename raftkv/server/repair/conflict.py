@@ -2,33 +2,16 @@
 
 While it exists the member does not start. So a supervisor's restart can neither replace the only copy of acknowledged
 writes, nor raise the alarm again after an operator has cleared it.
-
-The record may be wrong: 0.3.0 wrote it because of an outdated lineage, or an earlier release has ignored it and
-replaced the store since. So a start removes it if the peers show that they have all of this member's entries.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-from google.protobuf.message import DecodeError
-
 from raftkv.errors import StartError
-from raftkv.pb import peer_pb2
-from raftkv.rpc.codes import RpcError
-from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
-from raftkv.server.checked_file import read_checked, write_checked
-from raftkv.server.repair.identity import directory_flags, read_identity, salvage_identity
-from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import STATE_HASHES
-from raftkv.state.apply.lineage import Lineage
-from raftkv.state.membership import Member
-from raftkv.storage.backend import Meta, SchemaError
-from raftkv.storage.backend.integrity import salvage_table
-from raftkv.storage.backend.schema import read_lineage, unpack_consistent_index, unpack_u64
+from raftkv.server.checked_file import write_checked
+from raftkv.server.repair.identity import directory_flags, known_peer_urls
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, sync_directory
 
@@ -36,8 +19,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.config import Config
-    from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.transport import Identity
 
 _log = logging.getLogger(__name__)
 
@@ -62,59 +43,18 @@ def has_conflict(data_dir: Path) -> bool:
     return exists(MemberPaths(data_dir).conflict)
 
 
-async def reject_conflict(config: Config, tls: Tls | None = None) -> None:
-    """Raises StartError if a conflict is recorded, unless it is disproved. The caller then clears the record."""
+def reject_conflict(config: Config) -> None:
+    """Raises StartError if a conflict is recorded, unless the member has no peers any more: a release that ignored the
+    record has forced a new cluster. The caller then clears the record."""
     if not has_conflict(config.data_dir):
         return
-    if not await _is_disproved(config.data_dir, tls):
-        raise StartError(f"{CONFLICT}. {_CAUSE}. No running peer shows that it has all these entries", _hint(config))
+    known = known_peer_urls(config.data_dir)
+    if not known or any(known):
+        raise StartError(f"{CONFLICT}. {_CAUSE}", _hint(config))
     _log.warning(
-        "ignoring a recorded conflict, because the cluster has all entries of this member. If the CORRUPT alarm is "
-        "active, clear it: raftkv alarm disarm"
+        "ignoring a recorded conflict, because this member has no peers. If the CORRUPT alarm is active, clear it: "
+        "raftkv alarm disarm"
     )
-
-
-async def _is_disproved(data_dir: Path, tls: Tls | None) -> bool:
-    """Whether the store has no peers, or one of them has all its entries and none contradicts it."""
-    paths = MemberPaths(data_dir)
-    recorded, saved = read_checked(paths.conflict), read_identity(data_dir) or salvage_identity(data_dir)
-    meta = salvage_table(paths.store, "meta")
-    try:
-        applied = unpack_consistent_index(meta.get(Meta.CONSISTENT_INDEX, b""))
-        state_hash = unpack_u64(meta.get(Meta.STATE_HASH, b""))
-        members = [Member.from_bytes(raw) for raw in salvage_table(paths.store, "members").values()]
-    except SchemaError:
-        return False
-    own = Lineage.load(read_lineage(meta.get))
-    if recorded is None or saved is None or not members or not own.covers(recorded[0], applied):
-        return False
-    identity = saved.for_calls
-    peers = [each for each in members if each.id != identity.member_id]
-    is_disproved = not peers  # after --force-new-cluster
-    for response in await asyncio.gather(*(_ask(identity, each, applied[0], tls) for each in peers)):
-        theirs, position = Lineage(inherited=response.lineage), (response.applied_index, response.applied_term)
-        if own.has_other_request(theirs):  # even with an equal state hash, which does not cover users and leases
-            return False
-        if list(response.hashes) == [state_hash]:
-            is_disproved = True
-        elif response.hashes or own.conflict(applied, theirs, position):
-            return False
-        elif own.is_prefix(applied, theirs, position):
-            is_disproved = True
-    return is_disproved
-
-
-async def _ask(identity: Identity, peer: Member, index: int, tls: Tls | None) -> peer_pb2.StateHashesResponse:
-    """The peer's lineage, and its state hash at that index if it still has it. Empty if it does not respond."""
-    request = peer_pb2.StateHashesRequest(first=index, last=index).SerializeToString()
-    for url in peer.peer_urls:
-        try:
-            with closing(peer_channel(asyncio.get_running_loop(), url, tls=tls)) as channel:
-                raw = await channel.unary_future(STATE_HASHES, request, REQUEST_TIMEOUT_S, identity.metadata(peer.id))
-            return peer_pb2.StateHashesResponse.FromString(raw)
-        except (ValueError, RpcError, DecodeError):
-            continue
-    return peer_pb2.StateHashesResponse()
 
 
 def clear_conflict(data_dir: Path) -> None:

@@ -110,6 +110,11 @@ def salvage_members(data_dir: Path) -> list[Member]:
         return []
 
 
+def known_peer_urls(data_dir: Path) -> list[tuple[str, ...]]:
+    """According to each source that is intact. The saved copy comes first: it is at least as recent as the store."""
+    return [each.peer_urls for each in (read_identity(data_dir), salvage_identity(data_dir)) if each]
+
+
 def write_identity(data_dir: Path, identity: SavedIdentity) -> None:
     """Blocks until it is durable. Raises OSError."""
     write_checked(MemberPaths(data_dir).identity, identity)

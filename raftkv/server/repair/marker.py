@@ -1,9 +1,8 @@
 """The durable record that the store or the WAL is corrupt. It stays until the repair is complete.
 
-The facts are in file names, so they survive a full disk, and corruption of the content, which is the reason for the
-logs. The file has two names: `corrupt-PART`, which all releases know, and `corrupt-PART.CAUSE`. The second counts only
-as a hard link of the first, because an earlier release leaves it behind, and may then write a marker of its own.
-Without it, the cause is taken from the text, as earlier releases do.
+The facts are in its name, `corrupt-PART.CAUSE`, so they survive a full disk, and corruption of the content, which is
+the reason for the logs. Releases up to 0.7.0 wrote `corrupt-PART`, from 0.4.0 on as a hard link of that name. Without
+such a link its cause is taken from the text.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 WAL_ABSORBED: Final = "the WAL is corrupt, and its entries were salvaged into the store"
-"""The text of a marker with Cause.ABSORBED. 0.3.0 compares it."""
+"""The text of a marker with Cause.ABSORBED."""
 _NO_REASON: Final = "an earlier run found corruption, and left"
 """Replaces a text that is lost. Earlier releases may write that back."""
 _DIVERGENCE: Final = (CHECKSUMS_INTACT, "of this member (")
@@ -31,19 +30,13 @@ def write_marker(data_dir: Path, found: Corrupt) -> None:
     """Blocks until it is durable. Raises OSError."""
     path = MemberPaths(data_dir).corrupt(found.part)
     named = _name_with(path, found.cause)
-    if not exists(path):
-        _remove_causes(path)
+    if (marker := _find(path)) is None:
         _write(named, found)
-        try:
-            os.link(named, path)
-        except OSError:  # no hard links, or no space for a second name
-            os.rename(named, path)
-    elif _linked_cause(path) is not found.cause:
-        _remove_causes(path)
-        with suppress(OSError):
-            os.link(path, named)
-        if _read_text(path) != str(found):  # a full disk would lose the text that earlier releases need
-            _write(path, found)
+    else:
+        os.rename(marker, named)
+    for other in _existing(path):
+        if other != named:
+            os.unlink(other)
     sync_directory(path.parent)
 
 
@@ -55,38 +48,33 @@ def read_marker(data_dir: Path) -> Corrupt | None:
 def read_marker_of(data_dir: Path, kind: type[Corrupt]) -> Corrupt | None:
     """Reads the marker of the store or that of the WAL. Raises OSError."""
     path = MemberPaths(data_dir).corrupt(kind.part)
-    if not exists(path):
+    if (marker := _find(path)) is None:
         return None
-    text = _read_text(path)
-    return kind(text or f"{_NO_REASON} {path}", _linked_cause(path) or _cause_in(text))
+    text = _read_text(marker)
+    return kind(text or f"{_NO_REASON} {marker}", _cause_in(text) if marker == path else Cause(marker.suffix[1:]))
 
 
 def clear_marker(data_dir: Path) -> None:
     """Blocks until that is durable. Raises OSError."""
     for kind in (Corrupt, CorruptWal):
-        path = MemberPaths(data_dir).corrupt(kind.part)
-        if exists(path):
-            os.unlink(path)
-            sync_directory(path.parent)
-        with suppress(OSError):  # they no longer count
-            _remove_causes(path)
+        for marker in _existing(MemberPaths(data_dir).corrupt(kind.part)):
+            os.unlink(marker)
+            sync_directory(marker.parent)
 
 
 def _name_with(path: Path, cause: Cause) -> Path:
     return path.with_name(f"{path.name}.{cause.value}")
 
 
-def _linked_cause(path: Path) -> Cause | None:
-    for cause in Cause:
-        if exists(named := _name_with(path, cause)) and os.path.samefile(named, path):
-            return cause
-    return None
+def _existing(path: Path) -> list[Path]:
+    """The names of that part's marker. `path` itself comes first."""
+    return [each for each in (path, *(_name_with(path, cause) for cause in Cause)) if exists(each)]
 
 
-def _remove_causes(path: Path) -> None:
-    for cause in Cause:
-        if exists(named := _name_with(path, cause)):
-            os.unlink(named)
+def _find(path: Path) -> Path | None:
+    """The name that counts. 0.3.0 may have written `path` beside an outdated name with a cause."""
+    names = _existing(path)
+    return next((each for each in reversed(names) if os.path.samefile(each, names[0])), None)
 
 
 def _write(path: Path, found: Corrupt) -> None:
@@ -109,7 +97,7 @@ def _read_text(path: Path) -> str:
 
 
 def _cause_in(text: str) -> Cause:
-    """The cause of a marker that has only one name: one of an earlier release, or a copy."""
+    """The cause of a marker whose name has none."""
     if not text or text.startswith(_NO_REASON):
         return Cause.UNKNOWN
     if any(each in text for each in _DIVERGENCE):

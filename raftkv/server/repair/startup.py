@@ -30,6 +30,7 @@ from raftkv.server.repair.conflict import clear_conflict, reject_conflict
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import (
     directory_flags,
+    known_peer_urls,
     read_identity,
     salvage_identity,
     salvage_members,
@@ -135,7 +136,7 @@ class Startup:
         try:
             reject_split(config)
             if not should_force(config):
-                await reject_conflict(config, self._tls)
+                reject_conflict(config)
             if not has_data and is_wal_lost(config.data_dir, config.wal_dir, read_identity(config.data_dir)):
                 raise CorruptData(CorruptWal(f"the WAL in {config.wal_dir} is missing"))
             if has_data:
@@ -222,8 +223,7 @@ class Startup:
         """Empty for the only member of a cluster."""
         config = self._config
         initial = [str(url) for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
-        # The saved copy is at least as recent as the store's checkpoint, and both are more recent than the flag.
-        known = [each.peer_urls for each in (read_identity(config.data_dir), salvage_identity(config.data_dir)) if each]
+        known = known_peer_urls(config.data_dir)  # more recent than the flag
         if known and not known[0]:
             return ()
         return list(dict.fromkeys(url for urls in (*known, initial) for url in urls))

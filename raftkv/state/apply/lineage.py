@@ -52,7 +52,7 @@ class Lineage:
         if stored.seal.startswith(_seal(stored.position, stored.records)):
             return cls(stored.records, inherited=inherited)
         lineage = cls(inherited=inherited + stored.records)
-        lineage.is_changed = bool(stored.records)  # a member of 0.3.0 would trust them in a snapshot of this store
+        lineage.is_changed = bool(stored.records)  # they move into the seal, so the next load must not find them twice
         return lineage
 
     @classmethod
@@ -134,18 +134,6 @@ class Lineage:
             return False
         is_passed = any(at >= applied[0] and term == applied[1] for at, term in _positions(theirs, ours, other_applied))
         return is_passed and not self.conflict(applied, other, other_applied, is_suspected=True)
-
-    def has_other_request(self, other: Lineage) -> bool:
-        """Whether a sealed record of this store has another first request than the other's record of that term."""
-        ours, theirs, _ = self._since_shared(other)
-        return bool(_other_request([each for each in ours if each in self._starts], theirs))
-
-    def covers(self, index: int, applied: tuple[int, int]) -> bool:
-        """Whether this store has all that `conflict` used when it returned that index. Its last checkpoint may not."""
-        starts = self._all()
-        if any(each.first_index == index and not each.first_request for each in starts):
-            return False
-        return any(index <= at for at, _ in _positions(starts, [], applied))
 
     def _all(self) -> list[TermStart]:
         return self._inherited + self._starts

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.errors import StartError
 from raftkv.server.errors import Diverged
-from raftkv.server.repair.conflict import record_conflict, reject_conflict
+from raftkv.server.repair.conflict import reject_conflict
 from raftkv.server.repair.marker import read_marker
 from raftkv.state.apply import CORRUPT
 from tests.support.async_waiting import until
@@ -44,21 +44,6 @@ async def test_conflicting_history_is_kept(cluster, tmp_path, keeper_leads, late
     assert "no disk fault" in str(reason)
     assert read_marker(keeper.directory) is None
     with pytest.raises(StartError, match="committed other entries"):
-        await reject_conflict(keeper.node.config)
+        reject_conflict(keeper.node.config)
     await keeper.stop(kill=True)
     await until(lambda: away.node.alarms.active(CORRUPT) == [(keeper.id, CORRUPT)])
-
-
-async def test_an_equal_state_hash_does_not_disprove_another_request(cluster, monkeypatch):
-    """Both sides have used the same terms, for requests that the hash does not cover, such as changes of users."""
-    keeper, _ = await cluster.followers()
-    await keeper.put(b"first")
-    await cluster.converged()
-    await keeper.stop()
-    for peer in cluster.running:
-        lineage = peer.node.applier.lineage
-        others = [each._replace(first_request=each.first_request // 2) for each in lineage._starts]
-        monkeypatch.setattr(lineage, "_starts", others)
-    record_conflict(keeper.node.config, 1)
-    with pytest.raises(StartError, match="committed other entries"):
-        await reject_conflict(keeper.node.config)

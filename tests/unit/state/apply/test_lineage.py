@@ -170,13 +170,3 @@ def test_a_later_request_disproves_an_outdated_record():
     own.apply(log, TRUSTS)
     assert own.is_prefix(other)
     assert not own.conflict(other, is_suspected=True)
-
-
-def test_a_checkpoint_before_the_conflict_does_not_cover_it():
-    for _, _, ours, theirs, differ in forks(200):
-        if differ:
-            index = Store().apply(ours).conflict(Store().apply(theirs))
-            for length in range(1, len(ours) + 1):
-                checkpoint = Store().apply(ours[:length])
-                is_covered = checkpoint.lineage().covers(index, checkpoint.applied)
-                assert not (is_covered and ours[:length] == theirs[:length])
