@@ -1,7 +1,7 @@
-"""What a release offers to programs, as sorted lines. released.txt has the lines of all releases so far.
+"""What this checkout offers to programs, as sorted lines. released.txt lists them.
 
-A later release keeps its promises if all earlier lines still hold. One line is one fact, so that an addition only adds
-lines. Almost everything is learned by running the program, so a table that is removed cannot take its test along.
+One line is one fact, so a diff of the listing shows what was added and removed. Almost everything is learned by running
+the program, so a table that is removed cannot take its test along.
 """
 
 from __future__ import annotations
