@@ -1,6 +1,7 @@
 """Promotes learners to voters when they have caught up: on request, or automatically (--learner-auto-promote).
 
-A request for a learner that has not caught up waits on the leader until its timeout, so clients need not repeat it.
+A request for a learner that has not caught up waits on the leader for most of its timeout, so clients rarely have to
+repeat it.
 `reconfiguration` decides whether a learner may be promoted, and proposes it.
 """
 
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-DEADLINE_MARGIN_S: Final = 0.2
-"""The rejection is sent this long before the deadline, because it is more informative than a timeout."""
+WAIT_SHARE: Final = 0.75
+"""Of the time until a request's deadline. The rest is for the rejection, which is more informative than a timeout."""
 MAX_WAITING: Final = 64
 CHECK_INTERVAL_S: Final = 1.0
 """How often automatic promotion checks the learners."""
@@ -61,7 +62,8 @@ class Promotions:
         if len(self._waiting) >= MAX_WAITING:
             finish(context, TooManyRequests())
         else:
-            self._try(member_id, until_s - DEADLINE_MARGIN_S, finish, context)
+            now = self._clock()
+            self._try(member_id, now + WAIT_SHARE * (until_s - now), finish, context)
 
     def _try(self, member_id: int, until_s: float, finish: Finish[Context], context: Context) -> None:
         def on_result(_context: None, result: Result) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.server.cluster import promotions as module
-from raftkv.server.cluster.promotions import CHECK_INTERVAL_S, DEADLINE_MARGIN_S, RETRY_S, Promotions
+from raftkv.server.cluster.promotions import CHECK_INTERVAL_S, RETRY_S, WAIT_SHARE, Promotions
 from raftkv.server.errors import NotLeader, Stopped, TooManyRequests
 from raftkv.state.apply import Response
 from raftkv.state.membership import LearnerNotReady, Member, MemberNotFound
@@ -67,12 +67,12 @@ def test_promotion_waits_until_learner_has_caught_up() -> None:
 def test_rejection_is_sent_before_deadline_and_counted_once() -> None:
     harness = Harness()
     harness.request()
-    harness.tick(105.0 - DEADLINE_MARGIN_S - 0.01)
+    harness.tick(100.0 + 5 * WAIT_SHARE - 0.01)
     assert harness.responses == []
-    harness.tick(105.0 - DEADLINE_MARGIN_S)
+    harness.tick(100.0 + 5 * WAIT_SHARE)
     assert harness.responses == [harness.result]
     assert harness.promotions.failed == {LearnerNotReady: (harness.result, 1)}
-    harness.request(105.0)
+    harness.request(harness.now)
     assert len(harness.responses) == 2, "there is no time left to wait"
 
 

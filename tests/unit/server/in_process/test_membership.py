@@ -480,7 +480,7 @@ async def test_learner_is_promoted_when_caught_up(cluster: InProcessCluster, mon
     learner = await cluster.add(is_learner=True)
     [record] = [each for each in cluster.member_list(leader) if each.is_learner]
     with monkeypatch.context() as patch:  # the leader waits 0.2 s, and its rejection has the rest of the client's time
-        patch.setattr(promotions, "DEADLINE_MARGIN_S", PATIENCE_S - 0.2)
+        patch.setattr(promotions, "WAIT_SHARE", 0.2 / PATIENCE_S)
         for each in (leader, follower):
             patch.setattr(each.node.leader_calls, "_timeout_s", 3 * PATIENCE_S)
         with pytest.raises(LearnerNotReady):
