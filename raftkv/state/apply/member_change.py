@@ -6,8 +6,8 @@ transaction. If either part is impossible, the whole change is rejected, and not
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
@@ -24,38 +24,13 @@ if TYPE_CHECKING:
 MemberChange = peer_pb2.MemberChange
 
 
-class _Operation(NamedTuple):
-    """The effect of an operation on Raft's configuration and on the list of members."""
-
-    type: ConfChangeType
-    check: Callable[[Members, Member], None]
-    """Raises the errors that `run` would raise."""
-    run: Callable[[Members, WriteTxn, Member], None]
-
-
 _ADDITIONS: Final = (MemberChange.ADD, MemberChange.ADD_LEARNER)
 
-_OPERATIONS: Final[dict[int, _Operation]] = {
-    MemberChange.ADD: _Operation(
-        ConfChangeType.ADD_VOTER,
-        lambda members, member: members.check_add(member),
-        lambda members, txn, member: members.add(txn, member),
-    ),
-    MemberChange.ADD_LEARNER: _Operation(
-        ConfChangeType.ADD_LEARNER,
-        lambda members, member: members.check_add(member),
-        lambda members, txn, member: members.add(txn, member),
-    ),
-    MemberChange.REMOVE: _Operation(
-        ConfChangeType.REMOVE,
-        lambda members, member: members.check_remove(member.id),
-        lambda members, txn, member: members.remove(txn, member.id, member.peer_urls),
-    ),
-    MemberChange.PROMOTE: _Operation(
-        ConfChangeType.ADD_VOTER,
-        lambda members, member: members.check_promote(member.id),
-        lambda members, txn, member: members.promote(txn, member.id),
-    ),
+_FOR_RAFT: Final[dict[int, ConfChangeType]] = {
+    MemberChange.ADD: ConfChangeType.ADD_VOTER,
+    MemberChange.ADD_LEARNER: ConfChangeType.ADD_LEARNER,
+    MemberChange.REMOVE: ConfChangeType.REMOVE,
+    MemberChange.PROMOTE: ConfChangeType.ADD_VOTER,
 }
 
 
@@ -85,7 +60,7 @@ def encode_member_change(
         max_learners=max_learners,
         is_strict=is_strict,
     )
-    single = ConfChangeSingle(_OPERATIONS[operation].type, member_id)
+    single = ConfChangeSingle(_FOR_RAFT[operation], member_id)
     return ConfChange((single,), context=context.SerializeToString())
 
 
@@ -101,12 +76,11 @@ def decode_member_change(data: bytes) -> tuple[ConfChange, MemberChange]:
         raise MalformedEntry(f"a membership change of {len(data)} bytes cannot be read") from failure
     if change == ConfChange():
         return change, request
-    operation = _OPERATIONS.get(request.operation)
-    if operation is None:
+    if request.operation not in _FOR_RAFT:
         raise MalformedEntry(f"a membership change has the unknown operation {request.operation}: upgrade this raftkv")
     # Raft ignores a change of member 0, but the list of members would still get a new one.
     adds_zero = request.operation in _ADDITIONS and not request.member.ID
-    if adds_zero or change.changes != (ConfChangeSingle(operation.type, request.member.ID),):
+    if adds_zero or change.changes != (ConfChangeSingle(_FOR_RAFT[request.operation], request.member.ID),):
         raise MalformedEntry(
             f"a membership change contradicts itself: {list(change.changes)} for Raft, but operation "
             f"{request.operation} on member {request.member.ID:x} for the member list"
@@ -126,16 +100,23 @@ def change_members(
 
     Raises MembershipError, in which case nothing changes. ImpossibleChange is one of them: Raft cannot make the change.
     """
-    operation = _OPERATIONS[request.operation]
     is_learner = request.operation == MemberChange.ADD_LEARNER
     member = Member(request.member.ID, tuple(request.member.peerURLs), is_learner=is_learner)
-    operation.check(members, member)
+    if request.operation == MemberChange.REMOVE:
+        members.check_remove(member.id)
+        after = _next_conf_state(conf_state, change)
+        members.remove(txn, member.id, member.peer_urls)
+        return after, members_body(members)
+    if request.operation == MemberChange.PROMOTE:
+        members.check_promote(member.id)
+        after = _next_conf_state(conf_state, change)
+        members.promote(txn, member.id)
+        return after, members_body(members)
+    members.check_add(member)
     if is_learner and request.max_learners and sum(each.is_learner for each in members) >= request.max_learners:
         raise TooManyLearners
     after = _next_conf_state(conf_state, change)
-    operation.run(members, txn, member)
-    if request.operation not in _ADDITIONS:
-        return after, members_body(members)
+    members.add(txn, member)
     newcomer = members.get(member.id)
     assert newcomer is not None
     response = rpc_pb2.MemberAddResponse(member=newcomer.to_message(), members=[each.to_message() for each in members])
