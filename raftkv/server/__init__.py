@@ -4,7 +4,6 @@ Below `api`, only this package uses asyncio tasks; everything that it calls runs
 """
 
 from raftkv.server.bootstrap.data_dir import Booted, boot
-from raftkv.server.bootstrap.initial_cluster import InitialCluster
 from raftkv.server.node import Node
 
-__all__ = ["Booted", "InitialCluster", "Node", "boot"]
+__all__ = ["Booted", "Node", "boot"]

@@ -7,10 +7,17 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from raftkv.server.errors import Corrupt, StopReason, as_corrupt
+from raftkv.server.errors import Corrupt, Stopped, StopReason, as_corrupt
 from raftkv.server.hooks import Hook
 
 _log = logging.getLogger(__name__)
+
+
+async def wait_running(stopped: asyncio.Future[Exception | None], timeout_s: float, *ends: asyncio.Future[Any]) -> None:
+    """Wait this long, or until one of `ends` is done. If the member has `stopped`, raises the reason."""
+    await asyncio.wait((stopped, *ends), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+    if stopped.done():
+        raise stopped.result() or Stopped
 
 
 class Lifecycle:

@@ -61,7 +61,7 @@ from raftkv.server.integrity.divergence import Divergence
 from raftkv.server.integrity.histories import Histories
 from raftkv.server.integrity.lost_votes import record_lost_vote
 from raftkv.server.integrity.start_verification import StartVerification
-from raftkv.server.lifecycle import Lifecycle
+from raftkv.server.lifecycle import Lifecycle, wait_running
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
 from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
@@ -674,9 +674,7 @@ class Node:
         await self._publish()
         await self.replacements.await_promotion()
         while Condition.SALVAGED in self.conditions:
-            await asyncio.wait((self.stopped,), timeout=self.config.heartbeat_interval_ms / 1000)
-            if self.stopped.done():
-                raise self.stopped.result() or Stopped
+            await wait_running(self.stopped, self.config.heartbeat_interval_ms / 1000)
         self._witness.start(self.applier.index)
         self._ticked.subscribe(self.samples.on_tick)
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.

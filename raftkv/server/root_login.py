@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.callbacks import settle
-from raftkv.server.errors import Stopped
+from raftkv.server.lifecycle import wait_running
 from raftkv.state.apply import Kind
 from raftkv.state.auth import ROOT
 
@@ -93,11 +93,9 @@ class RootLogin:
         while not auth.enabled:
             finished: asyncio.Future[Result] = self._raft.loop.create_future()
             self._raft.propose_together(enabling_requests(auth, hashed_password), settle, finished)
-            await asyncio.wait((finished, stopped), timeout=self._repeat_s, return_when=asyncio.FIRST_COMPLETED)
+            await wait_running(stopped, self._repeat_s, finished)
             if finished.done() and not auth.enabled:  # it was dropped
-                await asyncio.wait((stopped,), timeout=self._repeat_s)
-            if stopped.done():
-                raise stopped.result() or Stopped
+                await wait_running(stopped, self._repeat_s)
 
     def on_tick(self, _now: float) -> None:
         if self._password is not None and self.is_unenforced and not self._was_unenforced:

@@ -11,7 +11,7 @@ import asyncio
 import dataclasses
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -114,21 +114,13 @@ def _as_members(entries: Mapping[str, str]) -> Members:
     return members
 
 
-class _RegistryClient(Protocol):
-    """Sends requests to the registry."""
-
-    async def call(self, path: bytes, request: Message, kind: type[_Response]) -> _Response: ...
-
-    def close(self) -> None: ...
-
-
 _Response = TypeVar("_Response", rpc_pb2.RangeResponse, rpc_pb2.PutResponse)
 
 
 class _Registry:
     """The registrations under one token."""
 
-    def __init__(self, client: _RegistryClient, token: str) -> None:
+    def __init__(self, client: _EtcdClient, token: str) -> None:
         self._client = client
         self._token = token
         self._prefix = f"{REGISTRY}/{token}/members/"

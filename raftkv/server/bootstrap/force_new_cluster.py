@@ -19,7 +19,7 @@ from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.storage.backend import Meta
 from raftkv.system.member_paths import MemberPaths
-from raftkv.system.paths import exists, sync_directory
+from raftkv.system.paths import exists, write_durably
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,9 +44,7 @@ def _marker(config: Config) -> Path:
 
 def write_marker(config: Config) -> None:
     """Call this once everything else is durable. After a crash before it, the next start finds no members to remove."""
-    marker = _marker(config)
-    os.close(os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
-    sync_directory(marker.parent)
+    write_durably(_marker(config), b"")
 
 
 def clear_marker_if_unset(config: Config) -> None:

@@ -6,16 +6,13 @@ from the running ones. `lost_member.py` finds out which of the two a member is.
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
-
-from google.protobuf.message import DecodeError
 
 from raftkv.config import Url, resolve, same_endpoints
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.link import calling
 from raftkv.server.transport.protocol import MEMBERS, PROBE, TEXT_NO_DATA
 from raftkv.state.membership import Member, cluster_id, member_id
 from raftkv.storage.wal import LogPosition
@@ -50,22 +47,15 @@ class InitialCluster(NamedTuple):
 def static_initial_cluster(config: Config) -> InitialCluster:
     """All initial members compute the same ids from the same settings."""
     token = config.initial_cluster_token
-    ids = {name: member_id(urls, token) for name, urls in _url_texts(config).items()}
-    members = sorted(
-        (Member(ids[name], tuple(sorted(urls))) for name, urls in _url_texts(config).items()), key=lambda each: each.id
-    )
+    urls = {name: tuple(sorted(map(str, each))) for name, each in config.initial_cluster.items()}
+    ids = {name: member_id(urls[name], token) for name in urls}
+    members = sorted((Member(ids[name], urls[name]) for name in urls), key=lambda each: each.id)
     return InitialCluster(ids[config.name], cluster_id(ids.values()), tuple(members), (), joins=False)
-
-
-def _url_texts(config: Config) -> dict[str, list[str]]:
-    return {name: [str(url) for url in urls] for name, urls in config.initial_cluster.items()}
 
 
 def joining(own_id: int, response: peer_pb2.MembersResponse) -> InitialCluster:
     """For a member that the response lists."""
-    members = sorted(
-        (Member.from_bytes(each.SerializeToString()) for each in response.members), key=lambda each: each.id
-    )
+    members = sorted(map(Member.from_record, response.members), key=lambda each: each.id)
     return InitialCluster(own_id, response.cluster_id, tuple(members), tuple(sorted(response.removed)), joins=True)
 
 
@@ -95,20 +85,10 @@ async def fetch_members(
 ) -> peer_pb2.MembersResponse:
     """The members of the cluster, as the member at that peer URL knows them. `repairing`: the id of this member, to
     report that it is under repair. `allow_stale`: the caller checks the cluster id. Raises RpcError."""
-    try:
-        channel = peer_channel(asyncio.get_running_loop(), url, timeout_s, tls=tls, allow_stale=allow_stale)
-    except ValueError as failure:  # as in etcd, `member add` accepts URLs that cannot be dialed
-        raise RpcError(Code.INVALID_ARGUMENT, str(failure)) from None
     request = peer_pb2.MembersRequest(repairing=repairing).SerializeToString()
-    try:
+    with calling(url, tls, timeout_s, allow_stale=allow_stale) as channel:
         await channel.look_up()  # a slow name server must not make a running member look absent
-        response = await channel.unary_future(MEMBERS, request, timeout_s)
-    finally:
-        channel.close()
-    try:
-        return peer_pb2.MembersResponse.FromString(response)
-    except DecodeError:
-        raise RpcError(Code.INTERNAL, "the server at this URL is not a raftkv member") from None
+        return peer_pb2.MembersResponse.FromString(await channel.unary_future(MEMBERS, request, timeout_s))
 
 
 async def members_at(urls: Iterable[str], tls: Tls | None) -> peer_pb2.MembersResponse | RpcError:
@@ -138,19 +118,11 @@ async def ask_member(
     request = peer_pb2.MembersRequest(with_data_ids=True).SerializeToString()
     for url in member.peerURLs:
         try:
-            channel = peer_channel(asyncio.get_running_loop(), url, tls=tls)
-        except ValueError as failure:
-            reason = str(failure)
-            continue
-        try:
-            await channel.look_up()
-            probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, metadata)
-            cluster = await channel.unary_future(MEMBERS, request, REQUEST_TIMEOUT_S, metadata)
-            return Reply(peer_pb2.ProbeResponse.FromString(probe), peer_pb2.MembersResponse.FromString(cluster))
+            with calling(url, tls) as channel:
+                await channel.look_up()
+                probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, metadata)
+                cluster = await channel.unary_future(MEMBERS, request, REQUEST_TIMEOUT_S, metadata)
+                return Reply(peer_pb2.ProbeResponse.FromString(probe), peer_pb2.MembersResponse.FromString(cluster))
         except RpcError as failure:
             reason = failure.text
-        except DecodeError:
-            reason = "its response is malformed"
-        finally:
-            channel.close()
     return reason

@@ -11,7 +11,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
@@ -27,7 +26,7 @@ from raftkv.server.bootstrap.peer_check import nothing_to_force, reject_older_pe
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
 from raftkv.server.transport.callers import new_secret, vouch
-from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.link import calling
 from raftkv.server.transport.transfers import MAX_MEMBERS
 from raftkv.state.membership import replaces_voter, successor_id, token_id
 from raftkv.storage.backend.durability.datadir import make_directory
@@ -435,15 +434,13 @@ class LostMember:
         error, metadata = None, identity.metadata(member.ID, request.lost.peerURLs)
         for url in member.peerURLs:
             try:
-                with closing(peer_channel(asyncio.get_running_loop(), url, tls=self._tls)) as channel:
+                with calling(url, self._tls) as channel:
                     await channel.unary_future(
                         protocol.REPLACE, request.SerializeToString(), REPLACE_TIMEOUT_S, metadata
                     )
                 return None
-            except ValueError as failure:
-                error = RpcError(Code.UNAVAILABLE, str(failure))
             except RpcError as failure:
                 error = failure
-                if failure.code is not Code.UNAVAILABLE:
+                if failure.code not in (Code.UNAVAILABLE, Code.INVALID_ARGUMENT):
                     break
         return error

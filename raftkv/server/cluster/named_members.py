@@ -74,7 +74,7 @@ class NamedMembers:
             return
         self._due_s = now + ASK_EVERY_S
         # After a removal the settings are outdated, and the machines that they name may serve other clusters.
-        if self._unlisted() and len(tuple(self._members)) == 1 and not self._members.removed:
+        if self._unlisted() and len(self._members) == 1 and not self._members.removed:
             self._asking = self._lifecycle.spawn(self._report())
         else:
             self.apart = []

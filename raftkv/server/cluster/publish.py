@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.callbacks import settle
 from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
-from raftkv.server.errors import RequestTimedOut, Stopped
+from raftkv.server.errors import RequestTimedOut
+from raftkv.server.lifecycle import wait_running
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.state.mvcc.jump import agreed_clock, jump_target
@@ -123,13 +124,11 @@ class Publisher:
         own_id, stopped = self._own.ID, self._lifecycle.stopped
         while True:
             applied: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
-            while not (applied.done() or stopped.done()):
+            while not applied.done():
                 # Propose repeatedly: a proposal may be lost when a leader fails, which only the request timeout would
                 # reveal. Applying it several times is harmless.
                 self._propose(kind, message, settle, applied)
-                await asyncio.wait((applied, stopped), timeout=self._repeat_s, return_when=asyncio.FIRST_COMPLETED)
-            if stopped.done():
-                raise stopped.result() or Stopped
+                await wait_running(stopped, self._repeat_s, applied)
             result = applied.result()
             if isinstance(result, Response):
                 return
@@ -137,7 +136,7 @@ class Publisher:
                 self._lifecycle.end(data_directory_mismatch(own_id))
             elif isinstance(result, MemberNotFound) and self._members.was_removed(own_id):
                 self._lifecycle.end(removed(own_id))
-            elif not isinstance(result, RequestTimedOut):
+            if not isinstance(result, RequestTimedOut):
                 await self._pause()
             elif self._lags_without_space() and self._was_published:
                 return  # it cannot apply until disk space is freed, but it has older data to serve
@@ -149,7 +148,4 @@ class Publisher:
         return own is not None and bool(own.client_urls) and bool(self._applier.cluster_version)
 
     async def _pause(self) -> None:
-        stopped = self._lifecycle.stopped
-        await asyncio.wait((stopped,), timeout=self._retry_s)
-        if stopped.done():
-            raise stopped.result() or Stopped
+        await wait_running(self._lifecycle.stopped, self._retry_s)

@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.errors import Diverged, Stopped
+from raftkv.server.errors import Diverged
 from raftkv.server.integrity.divergence import Subject
 from raftkv.server.integrity.hash_vote import REQUEST_TIMEOUT_S, Ballot, BallotRequest, poll
+from raftkv.server.lifecycle import wait_running
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import HASH_CONTENT
 from raftkv.state.apply import Kind
@@ -156,11 +157,8 @@ class ContentChecks:
             raise reason
 
     async def _wait_for_check(self) -> None:
-        stopped = self._raft.lifecycle.stopped
         while True:
-            await asyncio.wait((stopped,), timeout=POLL_S)
-            if stopped.done():
-                raise stopped.result() or Stopped
+            await wait_running(self._raft.lifecycle.stopped, POLL_S)
             if not self._is_busy:
                 return
 

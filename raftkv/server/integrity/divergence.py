@@ -290,9 +290,9 @@ class Divergence:
 
     async def _first_difference(self, link: Link, index: int) -> int:
         ours = self._applier.hashes.between(index - MAX_LOOKBACK, index)
-        if not ours[1]:
+        if not ours[1] or (theirs := await fetch_state_hashes(link, ours[0], index)) is None:
             return index
-        return first_difference(ours, await fetch_state_hashes(link, ours[0], index)) or index
+        return first_difference(ours, (theirs.first, theirs.hashes)) or index
 
     async def _pause(self, seconds: float) -> bool:
         """Returns False, perhaps early, if the member is stopping."""

@@ -97,11 +97,10 @@ async def report_diverged(links: Iterable[Link], member_id: int, index: int) -> 
     )
 
 
-async def fetch_state_hashes(link: Link, first: int, last: int) -> tuple[int, list[int]]:
-    """The peer's `RecentHashes.between`. It is empty if the peer does not respond."""
+async def fetch_state_hashes(link: Link, first: int = 0, last: int = 0) -> peer_pb2.StateHashesResponse | None:
+    """The peer's `RecentHashes.between`, and its lineage. None if it does not respond."""
     request = peer_pb2.StateHashesRequest(first=first, last=last).SerializeToString()
     try:
-        response = peer_pb2.StateHashesResponse.FromString(await link.request(STATE_HASHES, request, REQUEST_TIMEOUT_S))
+        return peer_pb2.StateHashesResponse.FromString(await link.request(STATE_HASHES, request, REQUEST_TIMEOUT_S))
     except (PeerCallError, DecodeError):
-        return 0, []
-    return response.first, list(response.hashes)
+        return None

@@ -11,13 +11,8 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
-from google.protobuf.message import DecodeError
-
-from raftkv.pb import peer_pb2
 from raftkv.server.errors import Diverged
-from raftkv.server.integrity.hash_vote import REQUEST_TIMEOUT_S, report_diverged
-from raftkv.server.transport import PeerCallError
-from raftkv.server.transport.protocol import STATE_HASHES
+from raftkv.server.integrity.hash_vote import fetch_state_hashes, report_diverged
 from raftkv.state.apply.lineage import Lineage
 
 if TYPE_CHECKING:
@@ -73,9 +68,7 @@ class Histories:
         return {peer.peer_id: at for peer, at in zip(peers, found, strict=True) if at}
 
     async def _ask(self, link: Link) -> int:
-        try:
-            theirs = peer_pb2.StateHashesResponse.FromString(await link.request(STATE_HASHES, b"", REQUEST_TIMEOUT_S))
-        except (PeerCallError, DecodeError):
+        if (theirs := await fetch_state_hashes(link)) is None:
             return 0
         position = (theirs.applied_index, theirs.applied_term)
         return self._conflict(Lineage(inherited=theirs.lineage), position, is_suspected=True)

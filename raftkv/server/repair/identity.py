@@ -82,9 +82,8 @@ def _tuples(value: Any) -> Any:
     return tuple(map(_tuples, value)) if isinstance(value, list) else value
 
 
-def own_identity(data_dir: Path, ids: Ids) -> SavedIdentity:
-    """What was saved for this member, with a new secret if there is none."""
-    saved = read_identity(data_dir)
+def own_identity(saved: SavedIdentity | None, ids: Ids) -> SavedIdentity:
+    """`saved` if it is this member's, with a new secret if there is none."""
     if saved is None or saved.ids[:2] != ids[:2]:
         saved = SavedIdentity(ids, "", ())
     return saved._replace(ids=ids, secret=saved.secret or new_secret().hex())
@@ -125,7 +124,8 @@ class IdentityKeeper:
 
     def __init__(self, config: Config, booted: Booted, lifecycle: Lifecycle, tls: Tls | None) -> None:
         """`tls`: for calling members over https."""
-        own = own_identity(config.data_dir, Ids(booted.member_id, booted.cluster_id, booted.data_id))
+        self._saved = read_identity(config.data_dir)
+        own = own_identity(self._saved, Ids(booted.member_id, booted.cluster_id, booted.data_id))
         self._own = own._replace(wal_location=wal_location(config.data_dir, config.wal_dir), release=RAFTKV_VERSION)
         self.identity = own.for_calls
         self.callers = Callers(booted.cluster_id, tls, own.digests)
@@ -134,7 +134,6 @@ class IdentityKeeper:
         self._members = booted.members
         self._members.vacated |= own.vacated
         self._lifecycle = lifecycle
-        self._saved = read_identity(config.data_dir)
         self._writer: asyncio.Task[None] | None = None
 
     def update(self) -> None:

@@ -10,13 +10,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from google.protobuf.message import DecodeError
-
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S, Reply, ask_member
-from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.link import calling
 from raftkv.server.transport.protocol import BALLOT, HOW_TO_UPGRADE, TEXT_UNPROVEN, too_old
 
 if TYPE_CHECKING:
@@ -117,23 +115,22 @@ async def verify_peer(identity: Identity, peer_id: int, url: str, index: int, tl
     A member does so before it votes on a hash. Proposing its own hash starts no investigation.
     """
     loop = asyncio.get_running_loop()
-    channel, until_s = peer_channel(loop, url, tls=tls), loop.time() + VERIFY_TIMEOUT_S
+    until_s = loop.time() + VERIFY_TIMEOUT_S
     request = peer_pb2.BallotRequest(kind=peer_pb2.BallotRequest.STATE, position=index)
     try:
-        while loop.time() < until_s:
-            response = await channel.unary_future(
-                BALLOT, request.SerializeToString(), REQUEST_TIMEOUT_S, identity.metadata(peer_id)
-            )
-            ballot = peer_pb2.Ballot.FromString(response)
-            if ballot.checksums != ballot.UNVERIFIED:
-                return "" if ballot.checksums == ballot.INTACT else "is corrupt too"
-            if ballot.status != ballot.KNOWN:
-                break
-            if request.is_vote:
-                await asyncio.sleep(VERIFY_POLL_S)
-            request.is_vote, request.hash = True, ballot.hash
-    except (RpcError, DecodeError) as failure:
+        with calling(url, tls) as channel:
+            while loop.time() < until_s:
+                response = await channel.unary_future(
+                    BALLOT, request.SerializeToString(), REQUEST_TIMEOUT_S, identity.metadata(peer_id)
+                )
+                ballot = peer_pb2.Ballot.FromString(response)
+                if ballot.checksums != ballot.UNVERIFIED:
+                    return "" if ballot.checksums == ballot.INTACT else "is corrupt too"
+                if ballot.status != ballot.KNOWN:
+                    break
+                if request.is_vote:
+                    await asyncio.sleep(VERIFY_POLL_S)
+                request.is_vote, request.hash = True, ballot.hash
+    except RpcError as failure:
         return f"did not verify its store: {failure}"
-    finally:
-        channel.close()
     return "did not verify its store"

@@ -14,18 +14,15 @@ import asyncio
 import hashlib
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Sequence
-from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
-
-from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.hooks import Hook
 from raftkv.server.transport import protocol
-from raftkv.server.transport.link import CONNECT_TIMEOUT_S, peer_channel
+from raftkv.server.transport.link import CONNECT_TIMEOUT_S, calling
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call, UnaryHandler
@@ -152,7 +149,7 @@ class Callers:
         request = peer_pb2.VouchRequest(caller=caller, callee=callee).SerializeToString()
         try:
             # An address that the name has lost may be a stranger's by now.
-            with closing(peer_channel(asyncio.get_running_loop(), url, tls=self._tls, allow_stale=False)) as channel:
+            with calling(url, self._tls, allow_stale=False) as channel:
                 await channel.look_up()
                 try:
                     response = await channel.unary_future(protocol.VOUCH, request, CONNECT_TIMEOUT_S)
@@ -164,11 +161,9 @@ class Callers:
                     if protocol.too_old(peer_pb2.ProbeResponse.FromString(probe).version):
                         return RpcError(Code.FAILED_PRECONDITION, protocol.TEXT_PROTOCOL)
                     return _WITHOUT_KEY
-            return peer_pb2.VouchResponse.FromString(response).digest
+                return peer_pb2.VouchResponse.FromString(response).digest
         except RpcError as failure:
             return failure
-        except (ValueError, DecodeError) as failure:
-            return RpcError(Code.UNAVAILABLE, str(failure))
 
 
 def _presented(call: Call) -> str:

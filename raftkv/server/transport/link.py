@@ -12,8 +12,11 @@ import logging
 import statistics
 import time
 from collections import deque
+from contextlib import contextmanager
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from google.protobuf.message import DecodeError
 
 from raftkv.config import Url
 from raftkv.observability.health.conditions import WITHOUT_DATA
@@ -22,7 +25,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import MessageType
 from raftkv.rpc.causes import TEXT_NOT_SENT
 from raftkv.rpc.channel import Channel, ChannelState
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.limits import Limits
 from raftkv.server.transport.addresses import Addresses
 from raftkv.server.transport.bulk import PROBE_INTERVAL_S, SILENT_PROBES, BulkConnection
@@ -40,7 +43,7 @@ from raftkv.server.transport.protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from raftkv.raft import Message
     from raftkv.rpc.grpc.client_call import OnDone, StreamCall
@@ -103,6 +106,24 @@ def peer_channel(
         backoff_first_s=BACKOFF_FIRST_S,
         backoff_max_s=BACKOFF_MAX_S,
     )
+
+
+@contextmanager
+def calling(
+    url: str, tls: Tls | None, timeout_s: float = CONNECT_TIMEOUT_S, *, allow_stale: bool = True
+) -> Iterator[Channel]:
+    """A `peer_channel` for a few calls. Every failure is an RpcError, also a response that cannot be parsed, and a URL
+    that cannot be dialed, which `member add` accepts as in etcd."""
+    try:
+        channel = peer_channel(asyncio.get_running_loop(), url, timeout_s, tls=tls, allow_stale=allow_stale)
+    except ValueError as failure:
+        raise RpcError(Code.INVALID_ARGUMENT, str(failure)) from None
+    try:
+        yield channel
+    except DecodeError:
+        raise RpcError(Code.INTERNAL, "the server at this URL is not a raftkv member") from None
+    finally:
+        channel.close()
 
 
 @functools.cache

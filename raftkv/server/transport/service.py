@@ -285,12 +285,15 @@ class PeerService:
         if self._host.members.get(request.repairing) is not None:
             self._repairing[request.repairing] = time.monotonic()
         if request.with_data_ids:
-            self._checked(peer_pb2.MembersRequest.FromString, self._list, needs_id=False)(call, message)
+            self._admit(call, partial(self._list, call, request), needs_id=False)
         else:
-            self._list(call, request)
+            self._list(call, request, None)
 
-    def _list(self, call: Call, request: peer_pb2.MembersRequest) -> None:
-        call.reply(self._host.known_members(with_data_ids=request.with_data_ids).SerializeToString())
+    def _list(self, call: Call, request: peer_pb2.MembersRequest, rejection: str | None) -> None:
+        if rejection is not None:
+            call.fail(Code.FAILED_PRECONDITION, rejection)
+        else:
+            call.reply(self._host.known_members(with_data_ids=request.with_data_ids).SerializeToString())
 
     def _replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None:
         """Only the process that was just reached at the lost member's URLs may take its place."""

@@ -4,17 +4,7 @@ Start with `applier`. `batch` has the format of an entry, `handlers` executes ea
 `access` checks permissions, and `state_hash` computes the hash by which members notice that their states differ.
 """
 
-from raftkv.state.apply.access import (
-    Caller,
-    check_access,
-    check_alarm,
-    check_delete_range,
-    check_lease_read,
-    check_lease_write,
-    check_put,
-    check_range,
-    check_txn,
-)
+from raftkv.state.apply.access import check_access
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE, Alarms
 from raftkv.state.apply.applier import Applier, LongApplied, Policy
 from raftkv.state.apply.batch import (
@@ -47,7 +37,7 @@ from raftkv.state.apply.errors import (
 )
 from raftkv.state.apply.growth import COPIES_OF_VALUE, Growth, batch_growth, reserve_record
 from raftkv.state.apply.member_change import MemberChange, encode_member_change
-from raftkv.state.apply.quota import LEASE_GRANT_COST_BYTES, PUT_OVERHEAD_BYTES, txn_cost
+from raftkv.state.apply.quota import LEASE_GRANT_COST_BYTES, txn_cost
 from raftkv.state.apply.read_only_txn import ReadOnlyTxn
 from raftkv.state.apply.results import Applied, Response, Result
 from raftkv.state.apply.state_hash import RecentHashes, first_difference
@@ -63,13 +53,11 @@ __all__ = [
     "LEASE_GRANT_COST_BYTES",
     "LOCAL_RESPONSES",
     "NOSPACE",
-    "PUT_OVERHEAD_BYTES",
     "Alarms",
     "Applied",
     "Applier",
     "ApplyError",
     "Batch",
-    "Caller",
     "CorruptAlarm",
     "Growth",
     "Kind",
@@ -90,13 +78,6 @@ __all__ = [
     "TooManyQuotas",
     "batch_growth",
     "check_access",
-    "check_alarm",
-    "check_delete_range",
-    "check_lease_read",
-    "check_lease_write",
-    "check_put",
-    "check_range",
-    "check_txn",
     "count_requests",
     "decode_as_user",
     "decode_batch",

@@ -4,7 +4,7 @@ Log entries change the members, with the same result on every member. Raft has i
 `raftkv.state.apply` changes both together. `checks` has the checks that the leader runs before it proposes a change.
 """
 
-from raftkv.state.membership.checks import STEADY_S, Links, check_add, check_promote, check_remove
+from raftkv.state.membership.checks import Links, check_add, check_promote, check_remove
 from raftkv.state.membership.errors import (
     DataDirectoryChanged,
     ImpossibleChange,
@@ -23,7 +23,6 @@ from raftkv.state.membership.ids import added_member_id, cluster_id, member_id, 
 from raftkv.state.membership.members import Member, Members
 
 __all__ = [
-    "STEADY_S",
     "DataDirectoryChanged",
     "ImpossibleChange",
     "LearnerNotReady",

@@ -393,4 +393,4 @@ def test_repair_that_cannot_be_counted_is_not_made(tmp_path: Path) -> None:
 @pytest.mark.parametrize("response", [PeerCallError(Code.UNAVAILABLE, "away"), b"\xff"], ids=["silent", "malformed"])
 async def test_peer_without_a_valid_response_has_no_hashes(response: object) -> None:
     link: Any = SimpleNamespace(request=AsyncMock(side_effect=[response]))
-    assert await fetch_state_hashes(link, 1, 50) == (0, [])
+    assert await fetch_state_hashes(link, 1, 50) is None

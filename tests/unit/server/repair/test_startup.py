@@ -380,7 +380,7 @@ UNSAFE: Final[dict[str, Callable[[Three], object]]] = {
     "but odd does not": lambda three: three.follower.also_knows.append(
         peer_pb2.MemberRecord(ID=9, name="odd", peerURLs=["http://127.0.0.1:port"])
     ),
-    "its response is malformed": lambda three: setattr(three.follower, "probed", _malformed),
+    "is not a raftkv member": lambda three: setattr(three.follower, "probed", _malformed),
     f"no leader in term {TERM + 1}": lambda three: setattr(three.follower.probe, "term", TERM + 1),
     f"entry {LAST + 1} is required": lambda three: setattr(three.leader.probe, "last_index", LAST + 1),
 }

@@ -11,7 +11,7 @@ from raftkv.server.transport import bulk
 from raftkv.server.transport import link as module
 from raftkv.server.transport.protocol import KEY_BULK, seal
 from raftkv.version import RAFTKV_VERSION
-from tests.unit.server.peers_support import ME, ME, PEER
+from tests.unit.server.peers_support import ME, PEER
 from tests.unit.server.transport.test_link import FakeChannel, Harness
 
 APPEND = Message(MessageType.APP, PEER, sender=ME, term=2)
