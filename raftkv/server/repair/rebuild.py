@@ -208,7 +208,7 @@ class Rebuild:
 
     def __init__(self, data_dir: Path, wal_dir: Path, tls: Tls | None, ids: Ids, found: Corrupt | None) -> None:
         """Use `open_rebuild`."""
-        self.saved = own_identity(data_dir, ids)
+        self.saved = own_identity(read_identity(data_dir), ids)
         self.found = found
         """None if no corruption is known: an operator wants the store replaced."""
         self._data_dir = data_dir
