@@ -12,8 +12,8 @@ from raftkv.server.bootstrap.initial_cluster import InitialCluster
 from raftkv.state.mvcc.loader import load_history, set_revisions
 from raftkv.storage.backend import Meta, install
 from raftkv.storage.backend.schema import pack_consistent_index
-from raftkv.storage.backend.snapshot.info import claim_store
 from raftkv.storage.backend.snapshot.new_store import NewStore
+from raftkv.storage.backend.snapshot.received import claim_store
 from raftkv.tools.snapshot.restore import Filled, create_member
 from tests.support.processes import Server
 

@@ -13,7 +13,7 @@ import logging
 import os
 import secrets
 import shutil
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -43,9 +43,11 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, make_directory
+from raftkv.storage.backend.errors import OldFormatError
 from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
+from raftkv.storage.upgrade import convert_directory, has_old_store, open_saved
 from raftkv.storage.wal import (
     ORIGIN,
     LogPosition,
@@ -62,6 +64,8 @@ from raftkv.system.remedies import remedy_for
 from raftkv.version import CLUSTER_VERSION
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
     from raftkv.config import Config
     from raftkv.storage.backend import Tables, WriteTxn
 
@@ -137,6 +141,8 @@ class Booted(NamedTuple):
     lock: DirectoryLock
     is_verified: bool
     """This start has created the store, or has read all of it."""
+    is_converted: bool = False
+    """This start has converted it from an earlier format."""
 
     @property
     def store(self) -> Store:
@@ -178,13 +184,34 @@ class DirectoryLock:
         os.close(self._fd)
 
 
-def boot(config: Config, initial: InitialCluster | None = None) -> Booted:
+def boot(
+    config: Config, initial: InitialCluster | None = None, *, convert_into: Callable[[], Path] | None = None
+) -> Booted:
     """Open the member's data directory, creating it if needed. Raises StartError with a remedy.
 
     `initial`: the cluster that a new member starts in; by default it is derived from the settings alone.
+    A store of an earlier format is converted in place, or else into the empty directory that `convert_into` returns.
     """
+    with _opening(config) as (lock, on_failure):
+        booted = _open(config, lock, initial, convert_into, on_failure)
+        on_failure.pop_all()
+        return booted
+
+
+def convert_store(config: Config) -> None:
+    """The part of `boot` that may take minutes, for a thread. It may be killed at any point. Raises StartError."""
+    with _opening(config) as (_, opened):
+        _open_wal(config, opened)
+        store_dir = MemberPaths(config.data_dir).store
+        convert_directory(store_dir, store_dir)
+
+
+@contextmanager
+def _opening(config: Config) -> Iterator[tuple[DirectoryLock, ExitStack]]:
+    """Locks the directory, and turns failures into StartErrors. The stack has what must be closed again: a repair may
+    follow in this process."""
     reject_etcd_data(config.data_dir, config.wal_dir)
-    member_dir = MemberPaths(config.data_dir).member
+    member_dir, store_dir = MemberPaths(config.data_dir).member, MemberPaths(config.data_dir).store
     try:
         make_directory(member_dir)
         lock = DirectoryLock(member_dir)
@@ -194,18 +221,9 @@ def boot(config: Config, initial: InitialCluster | None = None) -> Booted:
             remedy_for(failure) or "Set --data-dir to a directory that this user can write to",
         ) from failure
     try:
-        return _open_or_raise(config, MemberPaths(config.data_dir).store, lock, initial)
-    except BaseException:
-        lock.release()
-        raise
-
-
-def _open_or_raise(config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None) -> Booted:
-    try:
-        with ExitStack() as on_failure:  # a repair may follow in this process
-            booted = _open(config, store_dir, lock, initial, on_failure)
-            on_failure.pop_all()
-            return booted
+        with ExitStack() as opened:
+            opened.callback(lock.release)
+            yield lock, opened
     except WalFormatError as error:
         raise StartError(str(error), "Nothing was changed. Use the version of raftkv that wrote it") from error
     except WireError as error:
@@ -223,18 +241,11 @@ def _open_or_raise(config: Config, store_dir: Path, lock: DirectoryLock, initial
         raise StartError(f"the data in {config.data_dir} cannot be opened: {reason}", remedy_for(failure)) from failure
 
 
-def _open(
-    config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None, on_failure: ExitStack
-) -> Booted:
-    is_new = False
-    try:
-        wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
-    except WalMissingError:
-        config.has_data()  # raises if the directory is unreadable, in which case the WAL may exist
-        _check_wal_not_lost(config, store_dir)
-        _create(config, store_dir, initial or static_initial_cluster(config))
-        is_new = True
-        wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
+def _open_wal(config: Config, on_failure: ExitStack) -> tuple[Wal, WalContents, Ids]:
+    """Also checks that the store belongs to it, as far as that is possible without opening the store. Raises
+    WalMissingError."""
+    store_dir = MemberPaths(config.data_dir).store
+    wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     on_failure.callback(wal.abandon)
     _report_log(contents)
     ids = Ids.decode(contents.metadata)
@@ -249,10 +260,33 @@ def _open(
         # Checked before the store is reset to its last checkpoint, which would hide the problem.
         _check_wal_not_behind(contents, last_applied(store_dir), config)
     _check_store_not_lost(config, store_dir)
+    return wal, contents, ids
+
+
+def _open(
+    config: Config,
+    lock: DirectoryLock,
+    initial: InitialCluster | None,
+    convert_into: Callable[[], Path] | None,
+    on_failure: ExitStack,
+) -> Booted:
+    store_dir, is_new = MemberPaths(config.data_dir).store, False
+    try:
+        wal, contents, ids = _open_wal(config, on_failure)
+    except WalMissingError:
+        config.has_data()  # raises if the directory is unreadable, in which case the WAL may exist
+        _check_wal_not_lost(config, store_dir)
+        _create(config, store_dir, initial or static_initial_cluster(config))
+        is_new = True
+        wal, contents, ids = _open_wal(config, on_failure)
     check_directory(store_dir, only=_LOADED_TABLES)
+    opened_dir = store_dir
+    if is_old := has_old_store(store_dir):
+        opened_dir = store_dir if convert_into is None else convert_into()
+        convert_directory(store_dir, opened_dir)
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
     backend = Backend.open(
-        store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations, readahead=False
+        opened_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations, readahead=False
     )
     on_failure.callback(_abandon, backend)
     _defragment_if_due(config, backend)
@@ -284,7 +318,7 @@ def _open(
             "configuration. To apply it again, first start this member once without it",
         )
     storage = _load_raft_log(contents, applier)
-    return Booted(*ids, applier.conf_state, backend, wal, storage, machines, applier, lock, is_new)
+    return Booted(*ids, applier.conf_state, backend, wal, storage, machines, applier, lock, is_new or is_old, is_old)
 
 
 def _abandon(backend: Backend) -> None:
@@ -346,9 +380,10 @@ def _check_wal_not_lost(config: Config, store_dir: Path) -> None:
     shutil.rmtree(deleting, ignore_errors=True)
     if not exists(store_dir):
         return
-    backend = Backend.open(store_dir)
-    had_log = backend.tables.meta.get(backend.read(), Meta.LOG_CREATED) is not None
-    backend.close()
+    with suppress(OldFormatError):
+        Backend.open(store_dir).close()  # rolls back to the checkpoint
+    with open_saved(store_dir / DATA_NAME) as saved:
+        had_log = saved.tables.meta.get(saved.txn, Meta.LOG_CREATED) is not None
     if had_log:
         raise StartError(
             f"there is a store in {store_dir} but no WAL in {config.wal_dir}",

@@ -98,9 +98,8 @@ class Defragmenter:
     def running(self) -> bool:
         return self._running
 
-    async def run(self, *, converts: bool = False) -> None:
-        """`converts`: a store of an earlier format gets the current one. Raises DefragmentRejected, NoSpaceError,
-        BackendError or OSError; the store is then as it was."""
+    async def run(self) -> None:
+        """Raises DefragmentRejected, NoSpaceError, BackendError or OSError; the store is then as it was."""
         await self.settled()  # concurrent calls take turns, as in etcd
         if self._swap_lock.locked():
             raise DefragmentRejected("a snapshot is being installed, so the store needs no defragmentation")
@@ -109,7 +108,7 @@ class Defragmenter:
         await self._swap_lock.acquire()
         before_bytes = self._backend.size_bytes
         try:
-            await self._copy_and_swap(converts)
+            await self._copy_and_swap()
         finally:
             self._running = False
             self._swap_lock.release()
@@ -130,9 +129,9 @@ class Defragmenter:
         while self._running:
             await asyncio.sleep(RETRY_S)
 
-    async def _copy_and_swap(self, converts: bool) -> None:
+    async def _copy_and_swap(self) -> None:
         self._reject_if_halted()
-        job = self._job = self._backend.begin_defragment(converts=converts)
+        job = self._job = self._backend.begin_defragment()
         try:
             await asyncio.get_running_loop().run_in_executor(None, job.verify)
             if self._backend.in_use_bytes > SMALL_STORE_BYTES:

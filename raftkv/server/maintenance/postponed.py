@@ -26,7 +26,6 @@ class Work(Enum):
     LEASE_EXPIRY = "expiring leases"
     LEASE_CHECKPOINT = "saving lease checkpoints"
     DEFRAGMENTATION = "defragmenting"
-    CONVERSION = "converting the store"
 
 
 class Postponed:

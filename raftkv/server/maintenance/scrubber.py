@@ -82,14 +82,12 @@ class Scrubber:
         self.last_duration_s = 0.0
 
     def on_tick(self, now: float) -> None:
-        if self._task is None and now >= self._due_s and self._backend.has_checksums:
+        if self._task is None and now >= self._due_s:
             self._task = self._scheduler.start(self._scrub())
 
     async def run_now(self) -> None:
-        """Verifies the store from its beginning, without the rate limit, and not on the device. Returns immediately if
-        it has no checksums. Raises CorruptionError, or Stopped."""
-        if not self._backend.has_checksums:
-            return
+        """Verifies the store from its beginning, without the rate limit, and not on the device. Raises
+        CorruptionError, or Stopped."""
         if self._backend.corrupted.done():
             raise self._backend.corrupted.result()
         starts = not self._waiting
@@ -121,8 +119,7 @@ class Scrubber:
             self._notify(outcome)
 
     def _steps(self, scrub: Scrub, *, is_urgent: bool = False) -> Generator[float, None, None]:
-        # A snapshot of an earlier format may replace the store meanwhile.
-        while not scrub.is_done and self._backend.has_checksums:
+        while not scrub.is_done:
             if self._backend.is_held:
                 yield HELD_RETRY_S
                 continue

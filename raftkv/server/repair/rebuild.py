@@ -77,6 +77,7 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.lmdb_file import DATA_NAME
+from raftkv.storage.upgrade import convert_file
 from raftkv.storage.wal import (
     LogPosition,
     Wal,
@@ -412,7 +413,7 @@ class Rebuild:
             peer_id, url = source.peer.ID, source.url
             info = await fetch_snapshot(self._identity, peer_id, url, min_index, begin, source.progress, self._tls)
             expected = Expected(info.applied, info.term, self.ids.cluster_id, info.conf_state, self.ids.member_id)
-            await run_detached(partial(started[0].finish, expected))
+            await run_detached(partial(started[0].finish, expected, convert_file))
         except Exception:  # not when cancelled: a thread may still use the file, and the next start deletes it
             for received in started:
                 received.discard()

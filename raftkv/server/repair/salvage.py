@@ -31,7 +31,7 @@ from raftkv.server.transport.link import peer_channel
 from raftkv.state.salvage import Copy, Gaps, Log, Wanted, committed_index, copies_of, salvage
 from raftkv.state.salvage.evidence import other_directory
 from raftkv.state.salvage.records import data_ids_in
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend import SCHEMA_VERSION, BackendError
 from raftkv.storage.backend.durability.datadir import SALVAGE_DIR_NAME
 from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.integrity.remains import remains_of_directory
@@ -184,7 +184,8 @@ class SelfSalvage:
         def read() -> list[Gaps]:
             if distrust(self._cause(Corrupt), has_peers=bool(self._peer_urls)) is not None:
                 return []
-            return [Gaps(each) for each in remains_of_directory(self._rebuild.store_dir) if each.has_checksums]
+            commits = remains_of_directory(self._rebuild.store_dir)
+            return [Gaps(each) for each in commits if each.version == SCHEMA_VERSION]
 
         self._stores = self._stores or asyncio.create_task(run_detached(read))
         return await asyncio.shield(self._stores)

@@ -33,6 +33,7 @@ from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, stat
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record, key_work, put_record
+from raftkv.storage.backend.checked_table import CheckedEvents, Editor
 from raftkv.storage.backend.checksums import NO_PREVIOUS
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, short_key
@@ -85,6 +86,7 @@ class Writer:
         "_compress",
         "_created",
         "_current",
+        "_event_table",
         "_events",
         "_history",
         "_invalidate",
@@ -113,8 +115,10 @@ class Writer:
         self._blocks = state.blocks
         self._compress = state.compress
         self._invalidate = state.range_cache.invalidate
-        self._current = tables.current.editor(txn)
+        self._current = Editor(tables.current, txn.cursor(tables.current.db))
         self._history = txn.cursor(tables.history.db)
+        assert isinstance(tables.events, CheckedEvents), "a store of an earlier format is only read"
+        self._event_table = tables.events
         self._events = txn.cursor(tables.events.db)
         self._main = state.current_revision + 1
         self._sub = 0
@@ -202,7 +206,7 @@ class Writer:
         previous = NO_PREVIOUS if old is None else old[:REVISION_BYTES]
         if old is not None:
             tables.history.add(self._history, key if len(key) <= KEY_CHUNK else short_key(key), previous)
-        tables.events.add(self._events, record[:REVISION_BYTES], event, previous)
+        self._event_table.add(self._events, record[:REVISION_BYTES], event, previous)
 
     def put_with(self, key: bytes, value: bytes | None, lease: int | None) -> bytes | None:
         """Like `put`; None keeps the key's value or lease. Raises KeyNotFoundError if there is no key."""
@@ -281,7 +285,7 @@ class Writer:
                 self.lease_moves.append((key, old_lease, 0))
         if deleted:
             self._tables.history.add_all(self._history, superseded)
-            self._tables.events.add_all(self._events, events, revisions)
+            self._event_table.add_all(self._events, events, revisions)
             self._blocks.note_deleted(deleted, main)
             self.deletes += len(deleted)
         return revisions

@@ -29,8 +29,6 @@ class Salvaged(NamedTuple):
     losses: Losses
     applied: int
     term: int
-    is_verified: bool
-    """False if the source has a format without checksums."""
     source: Gaps
     revisions_at_gaps: dict[int, int]
     """See `Replay.revisions_at_gaps`."""
@@ -93,9 +91,15 @@ def salvage_one(gaps: Gaps, stores: Sequence[Gaps], log: Log, store_dir: Path, *
             backend.abort()
             raise
     exact_revision = max([gaps.revision, *replay.revisions.values()])
-    position, is_verified = (applier.index, applier.term), gaps.store.has_checksums
     return Salvaged(
-        store_dir, losses, *position, is_verified, gaps, replay.revisions_at_gaps, exact_revision, replay.dropped_keys
+        store_dir,
+        losses,
+        applier.index,
+        applier.term,
+        gaps,
+        replay.revisions_at_gaps,
+        exact_revision,
+        replay.dropped_keys,
     )
 
 

@@ -1,4 +1,4 @@
-"""The store on disk: LMDB, its tables, and durability by checkpoints. The only package that imports lmdb.
+"""The store on disk: LMDB, its tables, and durability by checkpoints. It opens only the current format.
 
 Read in this order:
 
@@ -7,7 +7,7 @@ Read in this order:
     backend.py        the open store: transactions, checkpoints, snapshots
     pins.py           read transactions that outlive the next commit
     durability/       checkpoints and crash recovery
-    integrity/        verifies and reads a store at rest; scrub.py verifies the open one
+    integrity/        verifies and reads a store at rest, of any format; scrub.py verifies the open one
     space/            disk space, reserved before it is needed
     snapshot/         snapshots (sending, receiving, files) and defragmentation
     environment.py    LMDB's settings; lmdb_file.py is its file format, handles.py the names of its types
@@ -34,7 +34,6 @@ from raftkv.storage.backend.integrity.last_commit import forget_commits, last_ap
 from raftkv.storage.backend.pins import MAX_PINS, ReadPin
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
-from raftkv.storage.backend.snapshot.info import StoreInfo, store_info
 from raftkv.storage.backend.snapshot.reader import SnapshotReader
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, resolve_received
 from raftkv.storage.backend.table import Table
@@ -59,7 +58,6 @@ __all__ = [
     "Recovered",
     "SchemaError",
     "SnapshotReader",
-    "StoreInfo",
     "Table",
     "Tables",
     "TooManyPinsError",
@@ -68,5 +66,4 @@ __all__ = [
     "install",
     "last_applied",
     "resolve_received",
-    "store_info",
 ]

@@ -64,9 +64,6 @@ _log = logging.getLogger(__name__)
 _OWN_READERS: Final = 24
 """Reader slots besides the pins: the shared one, two checkpoints, two for a defragmentation, LMDB's spare."""
 
-_NEW_TABLES_PAGES: Final = 8
-"""Upper bound on the pages written when missing tables are added to a store of an older release."""
-
 
 class Backend:
     """An open store.
@@ -205,7 +202,7 @@ class Backend:
         that the store must be able to reach; None means the whole disk. `map_size_bytes` and `boot_id` are detected
         unless given. `readahead` suits a tool that scans the store, but not a member: see caching.py.
 
-        Raises LockedError, LimitError, CorruptionError, OSError.
+        Raises LockedError, LimitError, OldFormatError, CorruptionError, OSError.
         """
         datadir.make_directory(directory)
         directory = guarded(directory)
@@ -278,7 +275,10 @@ class Backend:
             self._space = SpaceTracker(reservation, self.page_size, lambda: self.disk_free_bytes, self._copy_on_write)
             self._note_commit()
             self._space.reserve_if_possible()
-            self._open_tables()
+            self._open = environment.OpenTables(self._env, self._path, self.report_corruption)
+            self.tables = self._open.tables
+            for table in self.tables:
+                table.reserve = self._reserve_copy
             # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the rollback
             # target. Its pages are already synced, either when `record` was written or before the store was put in
             # place.
@@ -293,11 +293,6 @@ class Backend:
             else:  # the replay changes about as much
                 self.replaced_bytes = self._freed_bytes(self._txn_id - 1)
             self._durability = Durability(self._directory, self._fd, self._claim, record, pin)
-            if self._open.is_outdated:
-                self._space.reserve(_NEW_TABLES_PAGES * self.page_size)
-                environment.upgrade(self._env)
-                self._open_tables()
-                self._note_commit()
             self._note_index(self._committed())
         except BaseException:
             self._detach()
@@ -312,24 +307,8 @@ class Backend:
         """Raises Displaced if a restart would not find the data file. Any thread may call it."""
         self._claim.check()
 
-    def _open_tables(self) -> None:
-        self._open = environment.OpenTables(self._env, self._path, self.report_corruption)
-        self.tables = self._open.tables
-        if self.has_checksums:
-            for table in self.tables:
-                table.reserve = self._reserve_copy
-
     def _reserve_copy(self, size_bytes: int) -> None:
         self.reserve_more(size_bytes // self.page_size + 1)
-
-    @property
-    def version(self) -> int:
-        """The format of the store. A defragmentation can convert it, and a received snapshot has that of its sender."""
-        return self._open.version
-
-    @property
-    def has_checksums(self) -> bool:
-        return self._open.has_checksums
 
     def duplicate_descriptor(self) -> int:
         """For a thread that reads the data file, which may be replaced meanwhile. Raises OSError."""
@@ -494,8 +473,7 @@ class Backend:
         self._intervals = None
 
     def _note_index(self, txn: ReadTxn) -> None:
-        """In earlier formats a table can become empty, and lose a page each time: see `Table.hidden_pages`."""
-        self._space.index_bytes = index_pages(self.tables, txn) * self.page_size if self.has_checksums else None
+        self._space.index_bytes = index_pages(self.tables, txn) * self.page_size
 
     def read(self) -> ReadTxn:
         """Reads the newest state, uncommitted changes included. Valid until the next commit; do not close it."""
@@ -710,16 +688,13 @@ class Backend:
         is unknown, because a large write has started since."""
         return txn_id > self._partial_txn_id
 
-    def begin_defragment(self, *, converts: bool = False) -> Defragmentation:
-        """Commits, and pins the newest snapshot for the first round of the copy. Reads and writes continue.
-
-        `converts`: the copy gets the current format, if the store has an earlier one."""
+    def begin_defragment(self) -> Defragmentation:
+        """Commits, and pins the newest snapshot for the first round of the copy. Reads and writes continue."""
         assert self._defragmentation is None, "a defragmentation is in progress"
         self.commit()
         metas, in_use_bytes = self._metas(), self.in_use_bytes
-        converts = converts and not self.has_checksums
         self._lend_blocks(in_use_bytes)
-        self._defragmentation = Defragmentation(self._directory, self._open.begin(), metas, in_use_bytes, converts)
+        self._defragmentation = Defragmentation(self._directory, self._open.begin(), metas, in_use_bytes)
         return self._defragmentation
 
     def _lend_blocks(self, copy_bytes: int) -> None:

@@ -1,4 +1,4 @@
-"""The tables of format 3. Every read verifies what it returns, and that nothing is missing: see checksums.py."""
+"""The tables with checksums. Every read verifies what it returns, and that nothing is missing: see checksums.py."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftkv.storage.backend.checksums import (
     value_of,
 )
 from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
-from raftkv.storage.backend.table import CORRUPTION, HIDDEN_PAGES, Editor, Events, Record, Table
+from raftkv.storage.backend.table import CORRUPTION, HIDDEN_PAGES, Events, Record, Table
 
 _SMALL_RECORD_BYTES: Final = 1024
 """A larger value may have pages of its own, which the writer of its neighbor has not reserved."""
@@ -53,7 +53,7 @@ class CheckedTable(Table):
         try:
             raw = txn.get(key, None, self.db)
             if raw is None:
-                return CheckedEditor(self, txn.cursor(self.db)).find(key)  # proves that there is none
+                return Editor(self, txn.cursor(self.db)).find(key)  # proves that there is none
             return value_of(self.salt, key, raw)
         except CORRUPTION as error:
             raise self.corrupt(error) from error
@@ -103,16 +103,13 @@ class CheckedTable(Table):
     def count(self, txn: ReadTxn) -> int:
         return super().count(txn) - 1
 
-    def editor(self, txn: WriteTxn) -> CheckedEditor:
-        return CheckedEditor(self, txn.cursor(self.db))
-
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
-        editor = self.editor(txn)
+        editor = Editor(self, txn.cursor(self.db))
         editor.find(key)
         editor.store(key, value)
 
     def delete(self, txn: WriteTxn, key: bytes, duplicate: bytes = b"") -> bool:
-        editor = self.editor(txn)
+        editor = Editor(self, txn.cursor(self.db))
         if editor.find(key) is None:
             return False
         self.hidden_pages += HIDDEN_PAGES
@@ -138,11 +135,15 @@ class CheckedTable(Table):
         return super().append(txn, sealed)
 
 
-class CheckedEditor(Editor):
-    """A checksum is copied or computed for a new value, never recomputed: that would make a corrupt value valid."""
+class Editor:
+    """Reads a record of a CheckedTable and then replaces it, with one cursor for many of them.
+
+    A checksum is copied or computed for a new value, never recomputed: that would make a corrupt value valid.
+    """
 
     def __init__(self, table: Table, cursor: Cursor) -> None:
-        super().__init__(table, cursor)
+        self._table: Final = table
+        self._cursor: Final = cursor
         self._key_crc = 0
         self._checksum = 0
         """The checksum of the record that was found; 0 if there is none."""
@@ -177,6 +178,7 @@ class CheckedEditor(Editor):
         return None
 
     def store(self, key: bytes, value: bytes) -> None:
+        """Must follow `find` for the same key, with no other write to the table in between."""
         checksum, after = crc(self._key_crc, value), self._after
         try:
             raw = value + _pack_trailer(checksum, self._link)
@@ -274,13 +276,25 @@ class CheckedEvents(Events):
         return None if last is None else (last[0], self._value(last[0], last[1]))
 
     def add(self, cursor: Cursor, revision: bytes, value: bytes, previous: bytes) -> None:
+        """Appends the newest event. `previous`: the revision of the key's record until now, or NO_PREVIOUS."""
         revision_crc = crc(self.salt, revision)
-        super().add(cursor, revision, seal_event(revision_crc, value, previous), previous)
+        try:
+            is_newest = cursor.put(revision, seal_event(revision_crc, value, previous), True, True, True)
+        except CORRUPTION as error:
+            raise self.corrupt(error) from error
+        if not is_newest:
+            raise self.corrupt(f"the last event is not before the new revision {revision.hex()}")
         self.account(revision, revision_crc)
 
     def add_all(self, cursor: Cursor, records: list[Record], previous: list[bytes]) -> None:
+        """As `add` for each (revision, value), with one call of LMDB."""
         sealed = [self._seal(revision, value, previous[at]) for at, (revision, value) in enumerate(records)]
-        super().add_all(cursor, sealed, previous)
+        try:
+            added = cursor.putmulti(sealed, True, True, True)[1]
+        except CORRUPTION as error:
+            raise self.corrupt(error) from error
+        if added != len(records):
+            raise self.corrupt(f"the last event is not before the new revision {records[0][0].hex()}")
 
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
         self.hidden_pages += HIDDEN_PAGES

@@ -19,28 +19,33 @@ import lmdb
 
 from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable
 from raftkv.storage.backend.checksums import Mismatch
-from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError, SchemaError
+from raftkv.storage.backend.errors import (
+    REBUILD,
+    BackendError,
+    CorruptionError,
+    NoSpaceError,
+    OldFormatError,
+    SchemaError,
+)
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, pack_digests, parse_header
 from raftkv.storage.backend.lmdb_file import DATA_NAME, empty_file
 from raftkv.storage.backend.schema import (
     DUP_TABLES,
-    LATER_TABLES,
     SCHEMA_VERSION,
-    UNCHECKED_VERSIONS,
     Meta,
     Tables,
     pack_u64,
     unpack_consistent_index,
 )
-from raftkv.storage.backend.table import CORRUPTION, Events, History, Table
+from raftkv.storage.backend.table import CORRUPTION, History, Table
 from raftkv.system.remedies import CANNOT_MAP, FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 
 OnCorrupt: TypeAlias = Callable[[CorruptionError], None]
 
-_NEW_PAGE_BYTES: Final = 4096
+NEW_PAGE_BYTES: Final = 4096
 """On every machine. Values of a few kB would share larger pages, and leave holes when they are compacted."""
 _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
@@ -117,7 +122,7 @@ def _open_failure(error: lmdb.Error, path: Path) -> Exception:
     return from_lmdb(error, path)
 
 
-def start_file(fd: int, path: Path, page_size: int = _NEW_PAGE_BYTES) -> None:
+def start_file(fd: int, path: Path, page_size: int = NEW_PAGE_BYTES) -> None:
     """Makes an empty file a data file for `open_file`. LMDB would give it the kernel's page size, but keeps one that
     it finds. `path`: for messages. Raises NoSpaceError, OSError."""
     content = empty_file(page_size)
@@ -131,8 +136,8 @@ def start_file(fd: int, path: Path, page_size: int = _NEW_PAGE_BYTES) -> None:
 
 
 class OpenTables:
-    """The tables of one environment, and its header (header.py). Raises CorruptionError unless this raftkv can read the
-    store. Writes nothing. `path`: for messages."""
+    """The tables of one environment, and its header (header.py). Raises OldFormatError or CorruptionError unless
+    it has the current format. Writes nothing. `path`: for messages."""
 
     def __init__(self, env: lmdb.Environment, path: Path, on_corrupt: OnCorrupt | None = None) -> None:
         self._env = env
@@ -146,35 +151,26 @@ class OpenTables:
         except lmdb.Error as error:
             raise from_lmdb(error, path) from error
         try:
-            self.version, _ = self._read_header()
+            if (version := self._read_header()[0]) != SCHEMA_VERSION:
+                raise OldFormatError(f"{path} has format {version}, and has not been converted")
             self.tables = Tables(*map(self._open, Tables._fields))  # type: ignore[arg-type]
             self.load_digests()
         except lmdb.Error as error:
             raise from_lmdb(error, path) from error
-
-    @property
-    def has_checksums(self) -> bool:
-        return self.version not in UNCHECKED_VERSIONS
-
-    @property
-    def is_outdated(self) -> bool:
-        """Whether the store must be passed to `upgrade` before it is written."""
-        return self.version < max(UNCHECKED_VERSIONS) or None in self.tables
 
     def load_digests(self, txn: ReadTxn | None = None) -> None:
         """Takes the digests of `txn`, or else of the newest commit, at the start and after an abort."""
         digests = self._read_header(txn)[1]
         self._committed = pack_digests(digests)
         for table, digest in zip(self.tables, digests, strict=True):
-            if table is not None:
-                table.digest, table.scrubbed_to = digest, None
+            table.digest, table.scrubbed_to = digest, None
 
     def begin(self, *, write: bool = False) -> WriteTxn:
         """A transaction on the newest commit. A corrupt meta page could lead to an earlier one, which is valid in
         itself, so its digests are compared with those that were committed last."""
         try:
             txn = self._env.begin(write=write)
-            if self.has_checksums and txn.get(DIGESTS_KEY, None, self._header) != self._committed:
+            if txn.get(DIGESTS_KEY, None, self._header) != self._committed:
                 txn.abort()
                 raise Mismatch("its digests differ")
         except (*CORRUPTION, lmdb.MapResizedError) as error:
@@ -183,18 +179,16 @@ class OpenTables:
 
     def commit(self, txn: WriteTxn) -> None:
         """The only way to commit: the digests belong to the same transaction as the records."""
-        digests = pack_digests([table.digest for table in self.tables]) if self.has_checksums else self._committed
+        digests = pack_digests([table.digest for table in self.tables])
         if digests != self._committed:  # else an empty transaction stays empty
             txn.put(DIGESTS_KEY, digests, db=self._header)
         txn.commit()
         self._committed = digests
         for table in self.tables:
-            if table is not None:
-                table.hidden_pages = 0
+            table.hidden_pages = 0
 
     def verify_header(self) -> None:
-        """For a store with checksums. Nothing else reads all of the header while it is open, but the next start
-        would."""
+        """Nothing else reads all of the header while the store is open, but the next start would."""
         try:
             with self._env.begin(db=self._header) as txn:
                 header = list(islice(txn.cursor(), 3))
@@ -209,15 +203,12 @@ class OpenTables:
             version, digests = (read.get(key, None, self._header) for key in (VERSION_KEY, DIGESTS_KEY))
         return parse_header(version, digests, self._path)
 
-    def _open(self, name: str) -> Table | None:
-        """None for a table that a store of an earlier release lacks. It must not be read."""
+    def _open(self, name: str) -> Table:
         try:
-            db = open_db(self._env, disk_name(name, self.version), has_duplicates=name in DUP_TABLES, create=False)
+            db = open_db(self._env, disk_name(name), has_duplicates=name in DUP_TABLES, create=False)
         except lmdb.NotFoundError:
-            if name in LATER_TABLES and not self.has_checksums:
-                return None
             raise self._report(f"not a complete raftkv store: the table {name} is missing") from None
-        return _table_class(name, self.version)(name, db, self._report)
+        return _table_class(name)(name, db, self._report)
 
     def _report(self, found: str) -> CorruptionError:
         error = CorruptionError(self._path, found, REBUILD)
@@ -226,11 +217,9 @@ class OpenTables:
         return error
 
 
-def _table_class(name: str, version: int) -> type[Table]:
+def _table_class(name: str) -> type[Table]:
     if name in DUP_TABLES:
         return History
-    if version in UNCHECKED_VERSIONS:
-        return Events if name == "events" else Table
     return CheckedEvents if name == "events" else CheckedTable
 
 
@@ -245,8 +234,8 @@ def create_tables(env: lmdb.Environment, path: Path) -> OpenTables:
     digests = []
     with env.begin(write=True) as txn:
         for name in Tables._fields:
-            db = open_db(env, disk_name(name, SCHEMA_VERSION), txn, has_duplicates=name in DUP_TABLES)
-            table = _table_class(name, SCHEMA_VERSION)(name, db, partial(CorruptionError, path, remedy=REBUILD))
+            db = open_db(env, disk_name(name), txn, has_duplicates=name in DUP_TABLES)
+            table = _table_class(name)(name, db, partial(CorruptionError, path, remedy=REBUILD))
             if isinstance(table, CheckedTable):
                 table.create(txn)
             digests.append(table.digest)
@@ -254,14 +243,6 @@ def create_tables(env: lmdb.Environment, path: Path) -> OpenTables:
         txn.put(VERSION_KEY, pack_u64(SCHEMA_VERSION), db=header)
         txn.put(DIGESTS_KEY, pack_digests(digests), db=header)
     return OpenTables(env, path)
-
-
-def upgrade(env: lmdb.Environment) -> None:
-    """Makes a store of format 1 one of format 2, in which its records are valid, and adds the tables that it lacks."""
-    with env.begin(write=True) as txn:
-        for name in LATER_TABLES:
-            env.open_db(name.encode("ascii"), txn=txn)
-        txn.put(VERSION_KEY, pack_u64(max(UNCHECKED_VERSIONS)), db=env.open_db(HEADER_TABLE, txn=txn))
 
 
 def make_data_file(directory: Path) -> None:

@@ -56,6 +56,10 @@ class LockedError(BackendError):
     """Another process, or another Backend of this process, uses the data directory."""
 
 
+class OldFormatError(BackendError):
+    """The store is intact, but `raftkv.storage.upgrade` must convert it first."""
+
+
 class CorruptionError(BackendError):
     """A file is corrupt. The backend does not repair it, because guessing could invent or lose data.
 

@@ -28,7 +28,7 @@ _MAX_VERSION: Final = 99
 _MASK: Final = (1 << 64) - 1
 
 
-def disk_name(table: str, version: int) -> bytes:
+def disk_name(table: str, version: int = SCHEMA_VERSION) -> bytes:
     """The name in LMDB of a field of `Tables`."""
     return b"checked_meta" if table == "meta" and version not in UNCHECKED_VERSIONS else table.encode("ascii")
 

@@ -24,8 +24,7 @@ SCHEMA_VERSION: Final = 3
 """Increased whenever an older raftkv would misread what a newer one writes. Checked at open (header.py)."""
 
 UNCHECKED_VERSIONS: Final = frozenset({1, 2})
-"""Formats without checksums, which a defragmentation converts. Format 1 also kept the value of a live key in `current`.
-Such records are valid in format 2, where that copy of the value is never read."""
+"""Formats without checksums: see `raftkv.storage.upgrade`. Of this package, only `integrity` reads them."""
 
 MAX_TABLE_KEY_BYTES: Final = 511
 """LMDB's limit for a key, and for a value of a DUPSORT table."""
@@ -73,7 +72,7 @@ class Tables(NamedTuple):
 DUP_TABLES: Final = frozenset({"history"})
 """Tables opened DUPSORT | DUPFIXED."""
 LATER_TABLES: Final = frozenset({"times"})
-"""Tables that stores of earlier releases lack. Opening such a store adds them. Earlier releases ignore them."""
+"""Tables that a store of an earlier format may lack."""
 
 
 # --- meta ---------------------------------------------------------------------------------------------------
@@ -111,8 +110,6 @@ class Meta:
     that knows no jump has served the store since, and members of that release would stop at one."""
     EXPENDABLE_HISTORY: Final = b"expendable_history"
     """b"\\x01" if the cluster was created with --initial-auto-compaction-on-quota. Not part of any hash."""
-    CONVERSION_POSITION: Final = b"conversion_position"
-    """Left by an earlier release that was converting from format 1. Not used."""
     NEXT_NODE_ID: Final = b"next_node_id"
     """U64. Next free node id of `current_ext`. No id is used twice."""
     LIVE_KEYS: Final = b"live_keys"

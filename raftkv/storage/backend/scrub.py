@@ -20,7 +20,6 @@ from raftkv.storage.backend.header import HEADER_TABLE, disk_name
 from raftkv.storage.backend.integrity.check import table_tree
 from raftkv.storage.backend.integrity.pages import START, PageWalk
 from raftkv.storage.backend.lmdb_file import DATA_NAME, DUPSORT, MetaPages, Tree
-from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.table import CORRUPTION, History, Record, Table
 
 if TYPE_CHECKING:
@@ -36,7 +35,7 @@ NODE_BYTES: Final = 128
 
 
 class Scrub:
-    """One pass over a store with checksums. There may be only one at a time; `close` it if it is not done."""
+    """One pass over the store. There may be only one at a time; `close` it if it is not done."""
 
     def __init__(self, backend: Backend, names: Sequence[str] | None = None) -> None:
         """`names`: verify only the records of these tables."""
@@ -108,7 +107,7 @@ class PageScrub:
         self._backend = backend
         self._metas: MetaPages | None = None
         self._costs: Iterator[int] = iter(())
-        self._names = [HEADER_TABLE, *(disk_name(name, SCHEMA_VERSION) for name in backend.tables._fields)]
+        self._names = [HEADER_TABLE, *(disk_name(name) for name in backend.tables._fields)]
         self._position = START
         """In the first of these tables, or after the last one in the free list."""
         self.is_done = False

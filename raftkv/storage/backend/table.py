@@ -1,7 +1,7 @@
 """A table of the store. Its methods take the transaction, and are the only way to a record.
 
-These classes read and write values as they are, which is what formats 1 and 2 need. checked_table.py has the subclasses
-for format 3. All raise CorruptionError, after reporting it, so no caller can hide corruption.
+These classes take values as they are in the file. checked_table.py has the subclasses that add and verify checksums.
+All raise CorruptionError, after reporting it, so no caller can hide corruption.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Table:
         self.reserve: Callable[[int], None] | None = None
         """Called with the size of a large record before it is rewritten because its neighbor changes."""
         self.digest = 0
-        """As of the newest write, committed or not. Stored in format 3 only."""
+        """As of the newest write, committed or not."""
         self.scrubbed_to: Record | None = None
         """While a scrub walks this table: the records before this one have been verified."""
         self.scrubbed_digest = 0
@@ -106,9 +106,6 @@ class Table:
         stat = txn.stat(self.db)
         return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 
-    def editor(self, txn: WriteTxn) -> Editor:
-        return Editor(self, txn.cursor(self.db))
-
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
         try:
             txn.put(key, value, True, True, False, self.db)
@@ -129,51 +126,8 @@ class Table:
         return txn.cursor(self.db).putmulti(records, append=True)[1] == len(records)
 
 
-class Editor:
-    """Reads a record and then replaces it, with one cursor for many of them."""
-
-    def __init__(self, table: Table, cursor: Cursor) -> None:
-        self._table: Final = table
-        self._cursor: Final = cursor
-
-    def find(self, key: bytes) -> bytes | None:
-        try:
-            return self._cursor.get(key)
-        except CORRUPTION as error:
-            raise self._table.corrupt(error) from error
-
-    def store(self, key: bytes, value: bytes) -> None:
-        """Must follow `find` for the same key, with no other write to the table in between."""
-        try:
-            self._cursor.put(key, value)
-        except CORRUPTION as error:
-            raise self._table.corrupt(error) from error
-
-
 class Events(Table):
     """Revision -> event. A record never changes."""
-
-    def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
-        self.hidden_pages += HIDDEN_PAGES
-        super().put(txn, key, value)
-
-    def add(self, cursor: Cursor, revision: bytes, value: bytes, previous: bytes) -> None:
-        """Appends the newest event. `previous`: the revision of the key's record until now, or NO_PREVIOUS."""
-        try:
-            is_newest = cursor.put(revision, value, True, True, True)
-        except CORRUPTION as error:
-            raise self.corrupt(error) from error
-        if not is_newest:
-            raise self.corrupt(f"the last event is not before the new revision {revision.hex()}")
-
-    def add_all(self, cursor: Cursor, records: list[Record], previous: list[bytes]) -> None:
-        """As `add` for each (revision, value), with one call of LMDB."""
-        try:
-            added = cursor.putmulti(records, True, True, True)[1]
-        except CORRUPTION as error:
-            raise self.corrupt(error) from error
-        if added != len(records):
-            raise self.corrupt(f"the last event is not before the new revision {records[0][0].hex()}")
 
     def previous(self, txn: ReadTxn, revision: bytes) -> tuple[bytes, bytes]:
         """The `previous` of an event that must exist, and its value if that is known."""
@@ -185,7 +139,7 @@ class Events(Table):
 
 
 class History(Table):
-    """Key -> revisions, ascending. The same in all formats."""
+    """Key -> revisions, ascending."""
 
     def add(self, cursor: Cursor, key: bytes, revision: bytes) -> None:
         try:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from raftkv.errors import StartError
 from raftkv.server.repair.marker import read_marker
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend import SCHEMA_VERSION, CorruptionError
 from raftkv.storage.backend.errors import NewerFormatError
 from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.snapshot.saved_store import check_saved
@@ -111,7 +111,7 @@ def _store(directory: Path, progress: Progress | None) -> tuple[Status, str]:
 
 def _describe(checked: Checked) -> tuple[Status, str]:
     content = f"{checked.records:,} records in {checked.size_bytes:,} bytes"
-    if checked.has_checksums:
+    if checked.version == SCHEMA_VERSION:
         return "verified", content
     return "unverified", f"{content}; the pages are intact, but format {checked.version} has no checksums"
 

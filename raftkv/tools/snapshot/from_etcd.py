@@ -29,7 +29,7 @@ from raftkv.steps import run_to_end
 from raftkv.storage.backend import Backend, CorruptionError, Meta, install
 from raftkv.storage.backend.lmdb_file import MAX_PAGE_BYTES
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
-from raftkv.storage.backend.snapshot.info import claim_store
+from raftkv.storage.backend.snapshot.received import claim_store
 from raftkv.storage.backend.snapshot.snapshot_file import DIGEST_BYTES, SnapshotFile, ends_with_digest, verify_snapshot
 from raftkv.system.paths import is_directory
 from raftkv.tools.snapshot.etcd_entries import apply_entries

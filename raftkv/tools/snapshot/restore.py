@@ -40,12 +40,12 @@ from raftkv.storage.backend import (
     ReceivedSnapshot,
     forget_commits,
     install,
-    store_info,
 )
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.schema import pack_u64, unpack_u64
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_chunks
+from raftkv.storage.upgrade import convert_file, open_saved
 from raftkv.storage.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, is_directory, sync_directory
@@ -60,7 +60,8 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.server.bootstrap.initial_cluster import InitialCluster
     from raftkv.state.membership import Member
-    from raftkv.storage.backend import StoreInfo, WriteTxn
+    from raftkv.storage.backend import WriteTxn
+    from raftkv.storage.backend.snapshot.saved_store import StoreInfo
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
 
 _log = logging.getLogger(__name__)
@@ -263,18 +264,19 @@ class _Directory:
 def copy_store(
     saved: SnapshotFile, store_dir: Path, member_id: int, *, verify: bool = True, progress: Progress | None = None
 ) -> StoreInfo:
-    """Replace the empty store with the snapshot, which gets this member id. Returns the identity and position that the
-    snapshot had."""
+    """Replace the empty store with the snapshot, which gets this member id and the current format. Returns the identity
+    and position that the snapshot had."""
     received = ReceivedSnapshot(store_dir, saved.size_bytes)
     try:
         for chunk in store_chunks(saved, verify=verify, progress=progress):
             received.write(received.received_bytes, chunk)
         check_saved(saved.path, progress)
-        info = store_info(saved.path)
+        with open_saved(saved.path) as opened:
+            info = opened.info()
         if info.cluster_id is None or info.conf_state is None:
             raise CorruptionError(saved.path, "it does not name its cluster", TAKE_ANOTHER)
         expect = Expected(info.consistent_index, info.term, info.cluster_id, info.conf_state, member_id)
-        received.finish(expect, is_verified=True)
+        received.finish(expect, convert_file, is_verified=True)
     except BaseException:
         received.discard()
         raise

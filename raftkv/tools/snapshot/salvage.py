@@ -17,7 +17,7 @@ from raftkv.state.mvcc import Store, Writer
 from raftkv.state.mvcc.prefix_quotas import UNCOUNTED_USAGE, load_quotas
 from raftkv.state.salvage import Gaps, Losses, salvage
 from raftkv.state.salvage.merge import merge
-from raftkv.storage.backend import Backend, Meta
+from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.tools.snapshot.salvage_sources import Source, check_order, combine, open_source
 from raftkv.tools.snapshot.save import save_store
 
@@ -83,7 +83,7 @@ def salvage_snapshot(
         losses = _remove_lost(backend, state, losses, disable_auth=disable_auth)
         if state.auth.enabled and not disable_auth and not state.auth.has_root_role(ROOT):
             losses.problems.append(_ROOT_IS_LOST)
-        if not salvaged.is_verified:
+        if salvaged.source.store.version != SCHEMA_VERSION:
             losses.problems.append("the source has a format without checksums, so only its structure was verified")
         save_store(backend, path)
         return Report(state.store.current_revision, state.store.live_keys, losses)

@@ -17,11 +17,12 @@ from raftkv.server.repair.marker import read_marker_of
 from raftkv.state.salvage import Gaps, Wanted, committed_index, copies_of
 from raftkv.state.salvage.evidence import Mismatch, Part, find_mismatch
 from raftkv.state.salvage.logs import MemberLog, join_logs, valid_entries
-from raftkv.storage.backend import CorruptionError, Meta
+from raftkv.storage.backend import SCHEMA_VERSION, CorruptionError, Meta
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME, read_checkpoint
 from raftkv.storage.backend.integrity.remains import remains_of_directory, remains_of_file
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import unpack_u64
+from raftkv.storage.upgrade import in_own_format
 from raftkv.storage.wal import salvage_metadata
 from raftkv.storage.wal.remains import WalRemains, read_remains
 from raftkv.system.member_paths import MemberPaths
@@ -64,13 +65,13 @@ def open_source(source: Source, stack: ExitStack) -> Opened:
         if (remains := remains_of_file(path)) is None:
             hint = "If it is encrypted or compressed, unpack it first"
             raise StartError(f"{path} is not a raftkv snapshot, or its first pages are destroyed", hint)
-        return Opened(path, [Gaps(remains)])
+        return Opened(path, [Gaps(in_own_format(remains))])
     paths = MemberPaths(path)
     if not is_directory(paths.member):
         raise StartError(f"{path} is not the data directory of a raftkv member", "Pass the member's --data-dir")
     stack.enter_context(kept_stopped(paths.member))
     marked = read_marker_of(path, Corrupt)
-    stores = [Gaps(each) for each in remains_of_directory(paths.store)]
+    stores = [Gaps(in_own_format(each)) for each in remains_of_directory(paths.store)]
     return Opened(path, stores, source.wal_dir or paths.default_wal, bool(marked and marked.cause is Cause.DIVERGED))
 
 
@@ -165,6 +166,6 @@ def _rejection(mismatch: Mismatch, sources: Sequence[Opened]) -> StartError:
 def _describe(source: Opened) -> str:
     """With what helps to tell which source is the newer one."""
     times = [unpack_u64(second) for each in source.stores for _, second in each.store.records("times")]
-    if not times or not all(each.store.has_checksums for each in source.stores):
+    if not times or any(each.store.version != SCHEMA_VERSION for each in source.stores):
         return str(source.path)
     return f"{source.path} (last written {datetime.fromtimestamp(max(times), UTC):%Y-%m-%dT%H:%M:%SZ})"

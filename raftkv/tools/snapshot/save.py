@@ -2,7 +2,8 @@
 
 The member is opened as its next start would do it, because its store alone may be old: after a crash, what came after
 the last checkpoint is only in the WAL. All of the WAL counts, since the commit index on disk may be older than
-acknowledged writes. It is applied to a copy of the store: a leader may still replace the member's last entries.
+acknowledged writes. It is applied to a copy of the store: a leader may still replace the member's last entries. A
+store of an earlier format is converted into a copy too, so that its own release can still open the directory.
 
 An existing snapshot file is replaced only when the new one is complete.
 """
@@ -32,8 +33,9 @@ from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import Backend, BackendError, Meta, NoSpaceError, install
-from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
+from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
+from raftkv.storage.upgrade import open_saved
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.scratch import scratch_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
@@ -91,11 +93,13 @@ def save_offline(
             "Check --data-dir, and --wal-dir if the member is started with one",
         )
     _reject_if_unrepaired(config.data_dir)
-    with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir), closing(boot(config)) as booted:
+    # A copy is not encrypted, and the member's own disk may be full.
+    place = path.parent if isinstance(path, Path) and not recipients else Path(gettempdir())
+    with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir), ExitStack() as stack:
+        booted = boot(config, convert_into=lambda: stack.enter_context(scratch_directory("save", place)))
+        stack.callback(booted.close)
         first, last = booted.applier.index, booted.storage.last_index()
         is_sole_voter = booted.applier.conf_state.voters == (booted.member_id,)
-        # The copy is not encrypted, and the member's own disk may be full.
-        place = path.parent if isinstance(path, Path) and not recipients else Path(gettempdir())
         with _whole_store(booted, place, progress) as (backend, store):
             size_bytes = save_store(backend, path, progress, format_=format_, recipients=recipients)
             dropped_quotas = len(store.all_quotas) if format_ == ETCD_FORMAT else 0
@@ -221,7 +225,7 @@ def snapshot_status(path: Path, progress: Progress | None = None) -> SnapshotSta
     if is_of_etcd(path):
         return _status_of_etcd(path, progress)
     saved = _verified(path, progress)
-    with SavedStore(path) as opened:
+    with open_saved(path) as opened:
         txn, tables = opened.txn, opened.tables
         store = Store(tables)
         store.load(txn)
@@ -268,7 +272,7 @@ def snapshot_hash(path: Path, revision: int = 0, progress: Progress | None = Non
 
 
 def _hash(path: Path, revision: int) -> HashResult:
-    with SavedStore(path) as opened:
+    with open_saved(path) as opened:
         store = Store(opened.tables)
         store.load(opened.txn)
         return run_to_end(store.hash_kv(lambda: opened.txn, revision))

@@ -12,8 +12,9 @@ from raftkv.client import Client
 from raftkv.pb import quota_pb2
 from raftkv.rpc.resolver import Resolver
 from raftkv.state.apply.lineage import Lineage
-from raftkv.storage.backend import Backend, Meta
+from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.upgrade import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from tests.contract.gateway import Gateway
 from tests.e2e.releases.support import ARCHIVES, HERE, NAME, member_on
@@ -45,15 +46,14 @@ def test_archived_directory_has_its_original_state(archive: Path, directory: Pat
     """Checked after two starts, because the second must read the store that the first one has converted."""
     expected = unpack(archive, directory)
     store_dir = directory / "data" / "member" / "snap"
-    is_old = not check_directory(store_dir).has_checksums
+    is_old = has_old_store(store_dir)
     for start in ("first start", "second start"):
         with member_on(directory) as member:
             assert not differences(expected, dump_state(member.client)), start
-            member.wait_converted()
             if is_old and start == "first start":
                 kinds = wait_until("the conversion is an event", lambda: _event_kinds(member) - {"start", "election"})
                 assert kinds == {"conversion"}
-    assert check_directory(store_dir).has_checksums
+    assert check_directory(store_dir).version == SCHEMA_VERSION
 
 
 @pytest.mark.parametrize("archive", FULL, ids=_name)
@@ -120,7 +120,6 @@ def test_snapshot_of_an_earlier_release_is_restored_and_converted(
     (directory / "new").mkdir()
     _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster, "--bump-revision=0")
     with member_on(directory / "new") as member:
-        member.wait_converted()
         assert not differences(_without_ids(expected), dump_state(member.client))
 
 

@@ -33,16 +33,11 @@ Progress: TypeAlias = Callable[[int, int], None]
 
 
 class Checked(NamedTuple):
-    """A store in which nothing is wrong, as far as its format can show."""
+    """A store in which nothing is wrong, as far as its format can show: before format 3, a value may be."""
 
     version: int
     records: int
     size_bytes: int
-
-    @property
-    def has_checksums(self) -> bool:
-        """Without them only the structure was verified, and a value may still be wrong."""
-        return self.version not in UNCHECKED_VERSIONS
 
 
 def check_store(
@@ -103,10 +98,17 @@ def check_directory(
     Raises CorruptionError and OSError."""
     for path in received_files(directory) if exists(directory) else ():  # it may be about to replace the store
         check_file(path, only=only)
-    if exists(directory / NEXT_NAME):
-        return check_file(directory / NEXT_NAME, progress, only=only)
+    store = next_store(directory)
+    return None if store is None else check_file(store[0], progress, store[1], only)
+
+
+def next_store(directory: Path) -> tuple[Path, MetaPages] | None:
+    """The file and the commit that the next `Backend.open` would use, if any. Raises CorruptionError and OSError."""
+    if exists(staged := directory / NEXT_NAME):
+        with staged.open("rb") as file:
+            return staged, read_metas(file.fileno(), staged)
     record = load_checkpoint(directory)
-    return None if record is None else check_file(directory / DATA_NAME, progress, record.metas, only)
+    return None if record is None else (directory / DATA_NAME, record.metas)
 
 
 def salvage_table(directory: Path, name: str) -> dict[bytes, bytes]:

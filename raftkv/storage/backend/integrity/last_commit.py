@@ -24,7 +24,7 @@ from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.header import HEADER_TABLE, disk_name
 from raftkv.storage.backend.integrity.leaves import Leaves
 from raftkv.storage.backend.lmdb_file import DATA_NAME, TREE, MetaPages, Tree, free_pages, parse_meta, read_metas
-from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, unpack_consistent_index
+from raftkv.storage.backend.schema import Meta, unpack_consistent_index
 from raftkv.system.paths import exists
 
 _NO_IDS: Final[tuple[bytes, ...]] = (b"", b"")
@@ -101,7 +101,7 @@ def _find(fd: int, commit: MetaPages, key: bytes) -> bytes:
 
     try:
         try:
-            raw = leaves.find(tree_of(disk_name("meta", SCHEMA_VERSION)), key)
+            raw = leaves.find(tree_of(disk_name("meta")), key)
         except KeyError:  # an earlier format
             return leaves.find(tree_of(HEADER_TABLE), key)
         return value_of(salt_of("meta"), key, raw)

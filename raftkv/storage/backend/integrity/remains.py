@@ -17,7 +17,6 @@ from raftkv.storage.backend.checksums import (
     END,
     EVENT_TRAILER_BYTES,
     TRAILER_BYTES,
-    UNKNOWN_PREVIOUS,
     Mismatch,
     crc,
     is_intact_event,
@@ -32,7 +31,7 @@ from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY
 from raftkv.storage.backend.integrity.leaves import Leaves
 from raftkv.storage.backend.integrity.pages import PageWalk
 from raftkv.storage.backend.lmdb_file import DATA_NAME, EMPTY, MAX_PAGE_BYTES, MetaPages, Tree, parse_meta, parse_metas
-from raftkv.storage.backend.schema import DUP_TABLES, SCHEMA_VERSION, UNCHECKED_VERSIONS, Tables
+from raftkv.storage.backend.schema import DUP_TABLES, SCHEMA_VERSION, Tables
 from raftkv.storage.backend.table import Record
 from raftkv.system.paths import exists
 
@@ -42,7 +41,7 @@ _PAGE_SIZES: Final = (0, 4096, 8192, 16384, 32768, MAX_PAGE_BYTES)
 _WITH_CHECKSUMS: Final = tuple(name for name in Tables._fields if name not in DUP_TABLES)
 
 
-class _Found(NamedTuple):
+class Found(NamedTuple):
     """The leaves of one table."""
 
     leaves: list[tuple[bytes, int]]
@@ -64,7 +63,8 @@ def event_in(large_value: bytes, size_bytes: int, revision: bytes) -> bytes | No
 
 
 class Remains:
-    """One commit of a data file. Its methods raise OSError, and NewerFormatError."""
+    """One commit of a data file. Its methods raise OSError, and NewerFormatError. If its `version` is an earlier one,
+    its records must be read through `raftkv.storage.upgrade`."""
 
     def __init__(
         self, path: Path, metas: MetaPages, position: tuple[int, int] = (0, 0), *, may_be_outdated: bool = False
@@ -78,7 +78,7 @@ class Remains:
         self.on_page: Callable[[int], None] = lambda _size_bytes: None
         """Called for each leaf that is read, to show progress."""
         self.metas: Final = metas
-        self._found: dict[str, _Found] = {}
+        self._found: dict[str, Found] = {}
         with self._open() as leaves:
             self._trees = leaves.trees()
             header = self._read_header(leaves)
@@ -90,13 +90,8 @@ class Remains:
         except CorruptionError:
             pass
         else:
-            self._is_header_intact = self.has_checksums
+            self._is_header_intact = True
         self._digests = dict(zip(Tables._fields, read_digests(header.get(DIGESTS_KEY, b"")), strict=False))
-
-    @property
-    def has_checksums(self) -> bool:
-        """Without them, whatever is in the trees counts as a record."""
-        return self.version not in UNCHECKED_VERSIONS
 
     def records(self, table: str) -> Iterator[Record]:
         """In key order, and without their trailers."""
@@ -106,8 +101,7 @@ class Remains:
     def events(self) -> Iterator[tuple[bytes, bytes, bytes]]:
         """(revision, event, the revision of the key's previous event)."""
         for key, raw in self._stored("events"):
-            previous = raw[-EVENT_TRAILER_BYTES:-4] if self.has_checksums else UNKNOWN_PREVIOUS
-            yield key, self._value("events", raw), previous
+            yield key, self._value("events", raw), raw[-EVENT_TRAILER_BYTES:-4]
 
     def find(self, table: str, keys: Iterable[bytes]) -> Iterator[Record]:
         """The records with these keys."""
@@ -137,7 +131,7 @@ class Remains:
     def earlier_records(self, table: str) -> Iterator[Record]:
         """Records in free pages. Only the digest can tell whether one of them is still the current one."""
         with self._open() as leaves:
-            for number in leaves.of_scan(are_free=True) if self.has_checksums else ():
+            for number in leaves.of_scan(are_free=True):
                 for key, raw in self._verified(leaves, table, number).items():
                     if key != END:
                         yield key, self._value(table, raw)
@@ -145,7 +139,7 @@ class Remains:
     def large_values(self) -> Iterator[bytes]:
         """Unverified, and of unknown length: their leaves have their keys and sizes. See `event_in`."""
         with self._open() as leaves:
-            yield from leaves.large_values() if self.has_checksums else ()
+            yield from leaves.large_values()
 
     # --- finding the leaves -------------------------------------------------------------------------------------------
 
@@ -162,17 +156,20 @@ class Remains:
                     return header
         return {}
 
-    def _leaves_of(self, table: str) -> _Found:
+    def _leaves_of(self, table: str) -> Found:
         if table not in self._found:
             with self._open() as leaves:
-                found = self._read_leaves(leaves, table, leaves.of_tree(self._tree(table)))
-                if self.has_checksums and self._deficit(table, found) != 0:
-                    # A corrupt pointer may lead to a free page, so the scan wins a tie.
-                    scanned = self._read_leaves(leaves, table, self._scan.get(table, ()))
-                    if self._deficit(table, scanned) == 0 or scanned.records >= found.records:
-                        found = scanned
-            self._found[table] = found
+                self._found[table] = self._find_leaves(leaves, table)
         return self._found[table]
+
+    def _find_leaves(self, leaves: Leaves, table: str) -> Found:
+        assert self.version == SCHEMA_VERSION, "no record of an earlier format would verify"
+        found = self._read_leaves(leaves, table, leaves.of_tree(self._tree(table)))
+        if self._deficit(table, found) == 0:
+            return found
+        scanned = self._read_leaves(leaves, table, self._scan.get(table, ()))
+        # A corrupt pointer may lead to a free page, so the scan wins a tie.
+        return scanned if self._deficit(table, scanned) == 0 or scanned.records >= found.records else found
 
     def _tree(self, table: str) -> Tree:
         return self._trees.get(disk_name(table, self.version), EMPTY)
@@ -187,7 +184,7 @@ class Remains:
                 numbers.setdefault(next(tables, ""), []).append(number)
         return numbers
 
-    def _read_leaves(self, leaves: Leaves, table: str, numbers: Iterable[int]) -> _Found:
+    def _read_leaves(self, leaves: Leaves, table: str, numbers: Iterable[int]) -> Found:
         found, count = [], 0
         digest = 0 if table == "events" else share_of(table, END)
         for number in numbers:
@@ -197,12 +194,12 @@ class Remains:
                 found.append((min(records), number))
                 count += len(records)
                 digest += sum(share_of(table, key, raw[:-TRAILER_BYTES]) for key, raw in records.items())
-        return _Found(sorted(found), count, digest)
+        return Found(sorted(found), count, digest)
 
-    def _deficit(self, table: str, found: _Found) -> int | None:
+    def _deficit(self, table: str, found: Found) -> int | None:
         expected = self._digests.get(table)
-        tree = self._trees.get(disk_name(table, self.version))
-        is_counted = tree is not None and tree.entries == found.records + (self.has_checksums and table != "events")
+        tree = self._trees.get(disk_name(table))
+        is_counted = tree is not None and tree.entries == found.records + (table != "events")
         if found.digest & _MASK == expected:
             # The digests may be those of an earlier commit. Not if they fit `meta`, which every commit changes.
             return 0 if is_counted or table == "meta" or self.deficit("meta") == 0 else None
@@ -214,7 +211,7 @@ class Remains:
 
     def _verified(self, leaves: Leaves, table: str, number: int) -> dict[bytes, bytes]:
         self.on_page(leaves.page_bytes)
-        return {key: raw for key, raw in leaves.candidates(number) if not self.has_checksums or _is(table, key, raw)}
+        return {key: raw for key, raw in leaves.candidates(number) if _is(table, key, raw)}
 
     def _stored(self, table: str) -> Iterator[Record]:
         """A page with earlier content may overlap others. The greater value wins: in `current` that is the newer."""
@@ -228,7 +225,7 @@ class Remains:
                         pending[key] = max(raw, pending.get(key, raw))
 
     def _value(self, table: str, raw: bytes) -> bytes:
-        return raw[: -(EVENT_TRAILER_BYTES if table == "events" else TRAILER_BYTES)] if self.has_checksums else raw
+        return raw[: -(EVENT_TRAILER_BYTES if table == "events" else TRAILER_BYTES)]
 
 
 def _is(table: str, key: bytes, raw: bytes) -> bool:

@@ -5,7 +5,7 @@ already has and a newer one (changes.py). The first starts from nothing and appe
 are filled completely. LMDB's own compacting copy is not used: it cannot catch up, and it writes outside its buffers
 when a table has large pages of duplicates; one key with a few hundred revisions is enough for that.
 
-The same rounds convert a store of an earlier format: only the tables that receive the changes differ (copy_targets.py).
+Records are copied as they are, with their checksums. So what was corrupt stays recognizably corrupt.
 
 A long round would hold the GIL, so a child process runs it. A short one takes less time than starting a process, and
 runs in steps on the event loop.
@@ -18,6 +18,7 @@ import os
 import subprocess
 from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,14 +27,13 @@ import lmdb
 from raftkv.storage.backend.caching import drop_large_folios, prefetch
 from raftkv.storage.backend.durability.datadir import TMP_NAME
 from raftkv.storage.backend.durability.write_back import write_back
-from raftkv.storage.backend.environment import from_lmdb, open_file, start_file
-from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.environment import from_lmdb, open_db, open_file, start_file
+from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.files import remove_large
 from raftkv.storage.backend.handles import ReadTxn
-from raftkv.storage.backend.lmdb_file import DATA_NAME, EMPTY, MetaPages, Tree, read_metas
+from raftkv.storage.backend.lmdb_file import DATA_NAME, DUPFIXED, DUPSORT, EMPTY, MetaPages, Tree, read_metas
 from raftkv.storage.backend.snapshot.changes import Pages
 from raftkv.storage.backend.snapshot.child_process import run_in_child
-from raftkv.storage.backend.snapshot.copy_targets import ConvertedCopy, ExactCopy
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.storage.backend.table import Record, Table
 from raftkv.system.remedies import FULL_ERRNOS
@@ -61,7 +61,6 @@ class _Round(NamedTuple):
     page_size: int
     size_bytes: int
     in_use_bytes: int
-    converts: bool
 
 
 class Defragmentation:
@@ -75,13 +74,13 @@ class Defragmentation:
     its size after the first round.
     """
 
-    def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int, converts: bool) -> None:
+    def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
         self._cancelled = False
         self._metas = metas
         self._verification: Verification | None = None
-        self._round = _Round(EMPTY, metas.main_tree, metas.newest.page_size, metas.size_bytes, in_use_bytes, converts)
+        self._round = _Round(EMPTY, metas.main_tree, metas.newest.page_size, metas.size_bytes, in_use_bytes)
         self._old_txn: ReadTxn | None = None
         """Pins the snapshot that the round starts from."""
         self.txn = txn
@@ -205,21 +204,23 @@ class _Copier:
         self._appends = work.old == EMPTY
         self._open_bytes = 0
         """Estimated size of the pages that the transaction has changed."""
+        self._txn = env.begin(write=True)
 
     def steps(self, path: Path) -> Iterator[None]:
         if self._appends:
             self._reserve(self._work.in_use_bytes)
         old, new = self._source.tables(self._work.old), self._source.tables(self._work.new)
-        copy = (
-            ConvertedCopy(self._env, path, is_new=self._appends) if self._work.converts else ExactCopy(self._env, path)
-        )
         for name, tree in new.items():
-            table = copy.table(name, tree)
-            yield from self._update(copy, table, old.get(name, EMPTY), tree)
-            copy.check_count(table, tree.entries)
-        self._commit(copy)
+            if tree.flags not in {0, DUPSORT | DUPFIXED}:
+                raise BackendError(f"table {name!r} has the unknown flags {tree.flags:#x}")
+            db = open_db(self._env, name, self._txn, has_duplicates=bool(tree.flags))
+            table = Table(name.decode("ascii", "replace"), db, partial(CorruptionError, path, remedy=REBUILD))
+            yield from self._update(table, old.get(name, EMPTY), tree)
+            if (copied := table.count(self._txn)) != tree.entries:
+                raise BackendError(f"the copy of table {table.name} has {copied} entries instead of {tree.entries}")
+        self._commit()
 
-    def _update(self, copy: ExactCopy, table: Table, old: Tree, new: Tree) -> Iterator[None]:
+    def _update(self, table: Table, old: Tree, new: Tree) -> Iterator[None]:
         page_size, appends = self._work.page_size, self._appends
         overhead_bytes = _ENTRY_BYTES if appends else page_size
         appended: list[Record] = []
@@ -227,29 +228,34 @@ class _Copier:
         for change in self._source.changes(old, new):
             if change is None:
                 step_bytes += page_size
-            elif (value := copy.value(table, change[0], change[1])) is not None:
-                key, _, is_put = change
+            else:
+                key, value, is_put = change
                 if appends:
                     appended.append((key, value))
                 elif is_put:
-                    table.put(copy.txn, key, value)
-                elif not table.delete(copy.txn, key, value):
+                    table.put(self._txn, key, value)
+                elif not table.delete(self._txn, key, value):
                     raise BackendError(_OUT_OF_ORDER)
                 step_bytes += len(key) + len(value) + _ENTRY_STEP_BYTES
                 self._open_bytes += len(key) + len(value) + overhead_bytes
             if step_bytes >= STEP_BYTES or self._open_bytes >= self._commit_bytes:
-                _append(copy, table, appended)
+                self._append(table, appended)
                 if self._open_bytes >= self._commit_bytes:
-                    self._commit(copy)
-                    copy.begin()
+                    self._commit()
+                    self._txn = self._env.begin(write=True)
                 step_bytes = 0
                 yield
-        _append(copy, table, appended)
+        self._append(table, appended)
 
-    def _commit(self, copy: ExactCopy) -> None:
-        if not self._appends or self._work.converts:  # else the first reservation is enough
+    def _append(self, table: Table, records: list[Record]) -> None:
+        if records and not table.append(self._txn, records):
+            raise BackendError(_OUT_OF_ORDER)
+        records.clear()
+
+    def _commit(self) -> None:
+        if not self._appends:  # else the first reservation is enough
             self._reserve(2 * self._open_bytes)
-        copy.commit()
+        self._txn.commit()
         if self._commit_bytes > LOOP_COMMIT_BYTES:  # or the kernel would write gigabytes at once, ahead of the WAL
             write_back(self._fd, (self._env.info()["last_pgno"] + 1) * self._work.page_size)
         self._open_bytes = 0
@@ -267,9 +273,3 @@ def _allocate(fd: int, end_bytes: int, more_bytes: int) -> None:
             size_bytes = end_bytes + more_bytes + _SLACK_BYTES
             raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
         raise
-
-
-def _append(copy: ExactCopy, table: Table, records: list[Record]) -> None:
-    if records and not table.append(copy.txn, records):
-        raise BackendError(_OUT_OF_ORDER)
-    records.clear()

@@ -14,7 +14,7 @@ from typing import Final
 
 import lmdb
 
-from raftkv.storage.backend.environment import create_tables, from_lmdb, open_file, start_file
+from raftkv.storage.backend.environment import NEW_PAGE_BYTES, create_tables, from_lmdb, open_file, start_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.lmdb_file import read_metas
@@ -24,7 +24,7 @@ from raftkv.system.remedies import FULL_ERRNOS
 
 _ENTRY_BYTES: Final = 16
 """Approximate overhead of an entry, in addition to its key and value."""
-_RESERVED_BYTES: Final = 4 * COMMIT_BYTES
+RESERVED_BYTES: Final = 4 * COMMIT_BYTES
 """Blocks reserved ahead: for the pages that one transaction copies and adds."""
 
 
@@ -36,13 +36,13 @@ class NewStore:
     txn: WriteTxn
     """The open transaction. `append` and `note` may replace it."""
 
-    def __init__(self, path: Path, max_bytes: int) -> None:
+    def __init__(self, path: Path, max_bytes: int, page_size: int = NEW_PAGE_BYTES) -> None:
         """`max_bytes`: more than the store can need; it costs only address space. Raises NoSpaceError, OSError."""
         self.path = path
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
-            start_file(self._fd, path)
-            self._env = open_file(path, max_bytes + _RESERVED_BYTES, readonly=False)
+            start_file(self._fd, path, page_size)
+            self._env = open_file(path, max_bytes + RESERVED_BYTES, readonly=False)
         except BaseException:
             os.close(self._fd)
             path.unlink()
@@ -65,7 +65,7 @@ class NewStore:
         """Before any write: LMDB reports an I/O error if the disk becomes full in the middle of a page."""
         info = self._env.info()
         try:
-            os.posix_fallocate(self._fd, 0, (info["last_pgno"] + 1) * self._env.stat()["psize"] + _RESERVED_BYTES)
+            os.posix_fallocate(self._fd, 0, (info["last_pgno"] + 1) * self._env.stat()["psize"] + RESERVED_BYTES)
         except OSError as error:
             if error.errno in FULL_ERRNOS:
                 raise NoSpaceError(

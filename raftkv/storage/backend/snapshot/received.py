@@ -20,8 +20,11 @@ import logging
 import os
 import shutil
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
+
+import lmdb
 
 from raftkv.storage.backend.caching import drop_large_folios
 from raftkv.storage.backend.durability.datadir import (
@@ -31,10 +34,11 @@ from raftkv.storage.backend.durability.datadir import (
     received_files,
     stage_next,
 )
+from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
-from raftkv.storage.backend.schema import StoredLineage
-from raftkv.storage.backend.snapshot.info import StoreInfo, claim_store, store_info
+from raftkv.storage.backend.schema import Meta, StoredLineage, pack_u64
+from raftkv.storage.backend.snapshot.saved_store import SavedStore, StoreInfo
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.system.paths import is_directory, sync_directory
 from raftkv.system.remedies import FULL_ERRNOS
@@ -44,6 +48,8 @@ _log = logging.getLogger(__name__)
 SEND_AGAIN: Final = "fetch the snapshot again, or from another member"
 SYNC_STEP_BYTES: Final = 32 << 20
 """Synced after this many bytes, because one sync of gigabytes at the end would delay the WAL's own syncs."""
+_CLAIM_BYTES: Final = 1 << 20
+"""Space in the map and on the disk for the three or four pages that are copied to write the member id."""
 
 
 class Expected(NamedTuple):
@@ -168,16 +174,24 @@ class ReceivedSnapshot:
         if sync_due:
             os.fdatasync(fd)
 
-    def finish(self, expect: Expected, *, is_verified: bool = False) -> None:
+    def finish(
+        self, expect: Expected, convert: Callable[[Path], bool] | None = None, *, is_verified: bool = False
+    ) -> None:
         """Runs in a worker thread. Checks that the snapshot is complete, intact and as announced, writes this member's
-        id into it, and syncs it. `is_verified`: the caller has verified the records of its source.
+        id into it, and syncs it. `convert` returns whether it has replaced the file, which had an earlier format.
+        `is_verified`: the caller has verified the records of its source.
 
         From here on it survives a crash, until `resolve_received` decides. Raises CorruptionError with every
         difference, BackendError if a write has failed, NoSpaceError, OSError.
         """
         assert self._fd >= 0, "finished or discarded"
         assert not self._writers, "chunks are being written"
-        self._check(expect, is_verified)
+        self._verify(is_verified)
+        if convert is not None and convert(self._incoming):
+            old_fd, self._fd = self._fd, os.open(self._incoming, os.O_RDWR | os.O_CLOEXEC)
+            os.close(old_fd)
+            self.size_bytes = os.fstat(self._fd).st_size
+        self._compare(expect)
         index, term = expect.consistent_index, expect.term
         path = self._directory / received_name(index, term)
         try:
@@ -199,7 +213,7 @@ class ReceivedSnapshot:
         self.done = True
         _log.info("received snapshot", extra={"kv": {"path": str(path), "size_bytes": self.size_bytes}})
 
-    def _check(self, expect: Expected, is_verified: bool) -> None:
+    def _verify(self, is_verified: bool) -> None:
         if self._failure is not None:
             raise BackendError(f"{self._incoming}: writing it failed: {self._failure}") from self._failure
         if self._arrived != [(0, self.size_bytes)]:
@@ -209,7 +223,13 @@ class ReceivedSnapshot:
                 Verification(self._fd, read_metas(self._fd, self._incoming), self._incoming).run()
         except CorruptionError as error:
             raise CorruptionError(self._incoming, error.found, SEND_AGAIN) from error
-        info = store_info(self._incoming)
+
+    def _compare(self, expect: Expected) -> None:
+        try:
+            with SavedStore(self._incoming, readahead=False) as saved:  # only a few pages are read
+                info = saved.info()
+        except CorruptionError as error:
+            raise CorruptionError(self._incoming, error.found, SEND_AGAIN) from error
         self.lineage = info.lineage
         differences = _differences(info, self.size_bytes, expect)
         if differences:
@@ -235,6 +255,28 @@ class ReceivedSnapshot:
         if hasattr(self, "path"):
             self.path.unlink(missing_ok=True)
         self.done = False
+
+
+def claim_store(path: Path, member_id: int) -> None:
+    """Writes this member's id into a data file that is not open, and the mark that it has a WAL. The caller syncs it.
+
+    Without the mark, a start that finds no WAL would delete the store as incomplete. Raises CorruptionError, and
+    OSError, also if the disk is full; the caller must then delete the file.
+    """
+    size_bytes = path.stat().st_size
+    with path.open("r+b") as file:
+        # LMDB reports an I/O error if only a part of a write fits.
+        os.posix_fallocate(file.fileno(), size_bytes, _CLAIM_BYTES)
+    env = open_file(path, size_bytes + _CLAIM_BYTES, readonly=False, readahead=False)
+    try:
+        opened, txn = OpenTables(env, path), env.begin(write=True)
+        opened.tables.meta.put(txn, Meta.MEMBER_ID, pack_u64(member_id))
+        opened.tables.meta.put(txn, Meta.LOG_CREATED, b"\x01")
+        opened.commit(txn)
+    except lmdb.Error as error:
+        raise from_lmdb(error, path) from error
+    finally:
+        env.close()
 
 
 def received_name(index: int, term: int) -> str:

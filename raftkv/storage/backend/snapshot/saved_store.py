@@ -5,34 +5,51 @@ LMDB trusts its pages: a corrupt one can kill the process. So call `check_saved`
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 import google_crc32c
 import lmdb
 
-from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
-from raftkv.storage.backend.errors import REBUILD, CorruptionError
+from raftkv.storage.backend.environment import OpenTables, consistent_index, from_lmdb, open_file
+from raftkv.storage.backend.errors import REBUILD, CorruptionError, SchemaError
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.integrity.check import Checked, Progress, check_file
-from raftkv.storage.backend.schema import Tables
+from raftkv.storage.backend.schema import NO_LINEAGE, Meta, StoredLineage, Tables, read_lineage, unpack_u64
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
+
+
+class StoreInfo(NamedTuple):
+    """As of the newest commit in the file. None: the store has no such entry."""
+
+    size_bytes: int
+    """Up to the end of the last used page; the file may be longer."""
+    consistent_index: int
+    term: int
+    """(0, 0): nothing was applied yet."""
+    cluster_id: int | None
+    member_id: int | None
+    conf_state: bytes | None
+    """As `raft.codec` encodes it."""
+    lineage: StoredLineage = NO_LINEAGE
 
 
 class SavedStore:
     """An open file; `txn` reads it. Close it, or use it in a `with`."""
 
-    __slots__ = ("_env", "_path", "tables", "txn")
+    __slots__ = ("_env", "_path", "_size_bytes", "tables", "txn")
 
     txn: ReadTxn
     tables: Tables
 
-    def __init__(self, path: Path) -> None:
-        """Raises CorruptionError unless it is a complete store that this raftkv supports, OSError."""
+    def __init__(self, path: Path, *, readahead: bool = True) -> None:
+        """Raises OldFormatError or CorruptionError unless it is a complete store of the current format, OSError."""
         self._path = path
-        self._env = open_file(path, open_snapshot(path).size_bytes)
+        self._size_bytes = open_snapshot(path).size_bytes
+        self._env = open_file(path, self._size_bytes, readahead=readahead)
         try:
-            self.tables = OpenTables(self._env, path).tables
+            self.tables = self._open_tables()
             self.txn = self._env.begin()
         except lmdb.Error as error:
             self._env.close()
@@ -40,6 +57,9 @@ class SavedStore:
         except BaseException:
             self._env.close()
             raise
+
+    def _open_tables(self) -> Tables:
+        return OpenTables(self._env, self._path).tables
 
     def __enter__(self) -> Self:
         return self
@@ -50,6 +70,18 @@ class SavedStore:
     def close(self) -> None:
         self.txn.abort()
         self._env.close()
+
+    def info(self) -> StoreInfo:
+        """Raises CorruptionError."""
+        get = partial(self.tables.meta.get, self.txn)
+        try:
+            cluster_id, member_id = (
+                None if raw is None else unpack_u64(raw) for raw in map(get, (Meta.CLUSTER_ID, Meta.MEMBER_ID))
+            )
+        except SchemaError as error:
+            raise CorruptionError(self._path, f"an id in it cannot be read ({error})", TAKE_ANOTHER) from error
+        index, term = consistent_index(self.txn, self.tables.meta)
+        return StoreInfo(self._size_bytes, index, term, cluster_id, member_id, get(Meta.CONF_STATE), read_lineage(get))
 
     def crc(self) -> int:
         """CRC-32 Castagnoli over all tables in the order of their names: name, then keys and values. Reads everything.

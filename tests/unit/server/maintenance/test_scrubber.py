@@ -15,10 +15,9 @@ import pytest
 from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, MAX_SLOW_S, REST_FACTOR, STEP_BYTES, Scrubber
-from raftkv.storage.backend import Backend, CorruptionError, device, install
+from raftkv.storage.backend import Backend, CorruptionError, device
 from raftkv.storage.backend.scrub import NODE_BYTES, RECORD_BYTES
 from tests.support.fakes import FakeLoop
-from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import Stores, fill
 from tests.unit.storage.backend.test_defragmentation_rounds import copy_round
 
@@ -65,7 +64,7 @@ class Harness:
         await task
 
     def replace_store(self) -> None:
-        job = self.backend.begin_defragment(converts=True)
+        job = self.backend.begin_defragment()
         copy_round(self.backend, job)
         self.backend.finish_defragment(job)
 
@@ -216,17 +215,6 @@ def test_pass_waits_for_a_held_transaction(backend: Backend, end) -> None:
     end(backend)
     harness.finish_pass()
     assert (harness.scrubber.passes, backend.corrupted.done()) == (1, False)
-
-
-async def test_store_without_checksums_is_scrubbed_once_it_is_converted(stores: Stores, tmp_path: Path) -> None:
-    install(tmp_path / "snap", make_old_data_file(tmp_path, 2))
-    harness = Harness(stores.open(tmp_path / "snap"))
-    await harness.run_now()
-    assert not harness.tick(1e6)
-    harness.replace_store()
-    harness.tick()
-    harness.finish_pass()
-    assert harness.scrubber.passes == 1
 
 
 # --- the device -------------------------------------------------------------------------------------------------------

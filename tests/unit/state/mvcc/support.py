@@ -19,7 +19,7 @@ from raftkv.steps import run_to_end
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from tests.support.store_check import check
 from tests.support.store_writes import delete_range, new_writer
-from tests.support.tables import make_old_data_file, open_tables
+from tests.support.tables import open_tables
 
 SORT_FIELDS = {KEY: "key", VERSION: "version", CREATE: "create", MOD: "mod", VALUE: "value"}
 
@@ -27,10 +27,8 @@ SORT_FIELDS = {KEY: "key", VERSION: "version", CREATE: "create", MOD: "mod", VAL
 class Disk:
     """An LMDB environment with the store's tables, and the `store` loaded from it."""
 
-    def __init__(self, block_entries: int = 256, *, has_checksums: bool = True) -> None:
+    def __init__(self, block_entries: int = 256) -> None:
         self.directory = tempfile.mkdtemp(prefix="raftkv-mvcc-")
-        if not has_checksums:
-            make_old_data_file(self.directory, 2)
         self.open()
         self.block_entries = block_entries
         self.store = self.load()

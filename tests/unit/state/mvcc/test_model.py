@@ -92,12 +92,10 @@ some_range = st.fixed_dictionaries(
 class StoreModel(RuleBasedStateMachine):
     """At every revision not yet compacted, the store behaves like the full list of writes."""
 
-    has_checksums = True
-
     def __init__(self) -> None:
         super().__init__()
         self.patch = pytest.MonkeyPatch()
-        self.disk = Disk(block_entries=2, has_checksums=self.has_checksums)
+        self.disk = Disk(block_entries=2)
         self.model = Model()
 
     @initialize(
@@ -302,12 +300,6 @@ class StoreModel(RuleBasedStateMachine):
         assert [pack_revision(*r) for r in there] == sorted(pack_revision(*r) for r in there)
 
 
-class UncheckedStoreModel(StoreModel):
-    """Format 2, which a member keeps until all members are upgraded."""
-
-    has_checksums = False
-
-
 def _after_put(old: KeyState | None, key: bytes, main: int, value: bytes | None, lease: int | None) -> KeyState:
     if old is None:
         assert value is not None
@@ -325,5 +317,3 @@ TestStoreModel.settings = settings(
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
 )
-TestUncheckedStoreModel = UncheckedStoreModel.TestCase
-TestUncheckedStoreModel.settings = settings(TestStoreModel.settings, max_examples=examples(25))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from raftkv.storage.backend import Backend, Expected, Meta, ReceivedSnapshot, SnapshotReader, resolve_received
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.snapshot.saved_store import SavedStore, StoreInfo
 from raftkv.system.paths import sync_directory
 from tests.unit.storage.backend.support import Stores, fill
 
@@ -66,6 +67,11 @@ def read_all_chunks(copy: SnapshotReader) -> bytes:
     while chunk := copy.read(len(chunks), 32 << 10):
         chunks += chunk
     return bytes(chunks)
+
+
+def store_info(path: Path) -> StoreInfo:
+    with SavedStore(path) as saved:
+        return saved.info()
 
 
 def receive(directory: Path, data: bytes, expect: Expected = EXPECTED, chunk_bytes: int = 64 << 10) -> ReceivedSnapshot:

@@ -1,4 +1,4 @@
-"""A defragmentation converts a store of format 1 or 2 to format 3 while it is in use."""
+"""Stores of formats 1 and 2 are converted, and read in place."""
 
 from __future__ import annotations
 
@@ -8,22 +8,24 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+import lmdb
 import pytest
 
 from raftkv.state.apply.store_hash import hash_store
 from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend, Meta, NoSpaceError, install
-from raftkv.storage.backend.header import VERSION_KEY
+from raftkv.storage.backend import BackendError, CorruptionError, ReadTxn, Tables, install
+from raftkv.storage.backend.durability.datadir import stage_next
+from raftkv.storage.backend.environment import open_db
 from raftkv.storage.backend.integrity import check_directory
-from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, REVISION_BYTES, pack_revision, pack_u64
+from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, DUP_TABLES, REVISION_BYTES, pack_revision, pack_u64
 from raftkv.storage.backend.scrub import Scrub
-from raftkv.storage.backend.snapshot import defragmentation
+from raftkv.storage.backend.snapshot.new_store import NewStore
+from raftkv.storage.upgrade import conversion, convert_directory, has_old_store, open_saved
 from tests.support.store_check import check
 from tests.support.store_writes import delete_range, new_writer
 from tests.support.tables import make_old_data_file
-from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
-from tests.unit.storage.backend.test_defragmentation_rounds import copy_round
+from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, in_child
 
 pytestmark = pytest.mark.usefixtures("no_waiting")
 
@@ -32,29 +34,48 @@ KEYS = [*(b"/registry/pods/%03d" % number for number in range(60)), LONG_KEY, LO
 TEXT = b'{"kind": "Pod", "status": "Running"}, '
 
 
-def create_format_2(directory: Path) -> Path:
-    (source := directory.with_name(f"{directory.name}-source")).mkdir()
-    install(directory, make_old_data_file(source, 2))
-    shutil.rmtree(source)
+Records = dict[str, list[tuple[bytes, bytes]]]
+
+
+def old_file(directory: Path, records: Records, version: int = 2) -> Path:
+    directory.mkdir(exist_ok=True)
+    path = make_old_data_file(directory, version)
+    with lmdb.open(str(directory), max_dbs=64, lib_version=0) as env, env.begin(write=True) as txn:
+        for name, items in records.items():
+            txn.cursor(open_db(env, name.encode(), txn, has_duplicates=name in DUP_TABLES)).putmulti(items)
+    return path
+
+
+def old_store(directory: Path, records: Records, version: int = 2) -> Path:
+    install(directory, old_file(directory.with_name("source"), records, version))
     return directory
+
+
+def files(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+def responses(txn: ReadTxn, tables: Tables) -> Iterator[object]:
+    """Ranges and HashKV at many revisions, the events for a watcher, and Maintenance.Hash."""
+    store = Store(tables)
+    store.load(txn)
+    compacted, newest = store.compacted_revision, store.current_revision
+    for revision in (*range(compacted, newest, 9), newest):
+        yield store.range(txn, RangeQuery(b"\0", b"\0", revision=revision)).body
+        yield run_to_end(store.hash_kv(lambda: txn, revision))[:3]
+    yield list(tables.events.since(txn, pack_revision(compacted + 1, 0), compacted, newest))
+    yield run_to_end(hash_store(txn, tables))
 
 
 class Replica:
     """Replicas get the same requests if they get the same calls."""
 
     def __init__(self, stores: Stores, directory: Path) -> None:
-        self.stores, self.directory, self.rng = stores, directory, Random(1)
-        self.open()
-
-    def open(self) -> None:
-        self.backend = self.stores.open(self.directory, map_size_bytes=64 << 20)
+        self.rng = Random(1)
+        self.backend = stores.open(directory, map_size_bytes=64 << 20)
         self.store = Store(self.backend.tables, block_entries=8)
         self.store.load(self.backend.read())
         self.backend.before_commit = self.store.flush
-
-    def restart(self) -> None:
-        self.stores.close(self.backend)
-        self.open()
 
     def write(self, requests: int) -> None:
         self.backend.reserve(4 << 20)
@@ -80,159 +101,125 @@ class Replica:
         self.store.compaction.remove_batch(txn, max_events)
         self.backend.commit()
 
-    def rewrite_as_format_1(self, *, partly_converted: bool) -> None:
-        """The first release kept values in `current` too. The second one removed them there in the background."""
-        txn, tables = self.backend.begin_write(), self.backend.tables
-        for table in (tables.current, tables.current_ext):
-            for key, record in list(table.items(txn)):
-                if len(record) > CURRENT_HEADER_BYTES and not (partly_converted and key < KEYS[30]):
-                    event = tables.events.get(txn, record[:REVISION_BYTES])
-                    table.put(txn, key, record[:CURRENT_HEADER_BYTES] + event)
-        if partly_converted:
-            tables.meta.put(txn, Meta.CONVERSION_POSITION, b"\x00" + KEYS[30])
-        else:
-            tables.meta.put(txn, VERSION_KEY, pack_u64(1))
-        self.restart()
+    def responses(self) -> list[object]:
+        assert check(self.backend.read(), self.store) == []
+        return list(responses(self.backend.read(), self.backend.tables))
 
-    def responses(self) -> Iterator[object]:
-        """Ranges and HashKV at many revisions, the events for a watcher, and Maintenance.Hash."""
-        store, txn = self.store, self.backend.read()
-        compacted, newest = store.compacted_revision, store.current_revision
-        assert check(txn, store) == []
-        for revision in (*range(compacted, newest, 9), newest):
-            yield store.range(txn, RangeQuery(b"\0", b"\0", revision=revision)).body
-            yield run_to_end(store.hash_kv(lambda: txn, revision))[:3]
-        yield list(store.tables.events.since(txn, pack_revision(compacted + 1, 0), compacted, newest))
-        yield run_to_end(hash_store(txn, store.tables))
-
-    def records(self) -> dict[str, list[tuple[bytes, bytes]]]:
-        """Without the block counters, whose boundaries may differ."""
-        txn = self.backend.read()
-        return {table.name: list(table.items(txn)) for table in self.backend.tables if table.name != "blocks"}
+    def records(self) -> Records:
+        return {table.name: list(table.items(self.backend.read())) for table in self.backend.tables}
 
 
-@pytest.mark.slow
+def with_values(records: Records, start: bytes) -> Records:
+    """The first release kept values in `current` too. The second one removed them there in the background."""
+    events = dict(records["events"])
+
+    def with_value(key: bytes, record: bytes) -> tuple[bytes, bytes]:
+        has_value = len(record) > CURRENT_HEADER_BYTES and key >= start
+        return key, record[:CURRENT_HEADER_BYTES] + events[record[:REVISION_BYTES]] if has_value else record
+
+    return records | {name: [with_value(*each) for each in records[name]] for name in ("current", "current_ext")}
+
+
 @pytest.mark.parametrize("origin", ["format 1", "format 2", "format 2, partly converted from 1"])
 def test_converted_store_equals_one_that_always_had_checksums(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, origin: str
 ) -> None:
-    monkeypatch.setattr(defragmentation, "LOOP_COMMIT_BYTES", 128 << 10)
-    old, new = both = Replica(stores, create_format_2(tmp_path / "old")), Replica(stores, tmp_path / "new")
+    monkeypatch.setattr(conversion, "_BATCH_BYTES", 10_000)
+    new = Replica(stores, tmp_path / "new")
+    new.store.compress = origin == "format 2"
+    new.write(100)
+    new.compact(20)
+    records = new.records()
+    if origin == "format 1":
+        records = with_values(records, b"")
+    elif origin != "format 2":
+        records = with_values(records, KEYS[30]) | {"meta": [*records["meta"], (b"conversion_position", KEYS[30])]}
+    directory = old_store(tmp_path / "old", records, 1 if origin == "format 1" else 2)
+    with open_saved(directory / "data.mdb") as saved:
+        assert list(responses(saved.txn, saved.tables)) == new.responses()
 
-    def use_both(requests: int, compacted_events: int) -> None:
-        for each in both:
-            each.write(requests)
-            each.compact(compacted_events)
-
-    old.store.compress = new.store.compress = origin == "format 2"
-    use_both(200, 50)
-    if origin != "format 2":
-        old.rewrite_as_format_1(partly_converted=origin != "format 1")
-    old.store.compress = new.store.compress = True
-    assert old.backend.version == 2
-    assert list(old.responses()) == list(new.responses())
-
-    job = old.backend.begin_defragment(converts=True)
-    for compacted_events in (20, 1000, 20):
-        for _ in job.steps():
-            use_both(1, 1)
-        job.sync()
-        use_both(25, compacted_events)
-        old.backend.advance_defragment(job)
-    copy_round(old.backend, job)
-    old.backend.finish_defragment(job)
-    old.store.rebind(old.backend.tables)
-
-    assert old.backend.version == 3
-    assert list(old.responses()) == list(new.responses())
+    convert_directory(directory, directory)
+    old = Replica(stores, directory)
     assert old.records() == new.records()
-    use_both(40, 1000)  # now some events know their predecessor, and some do not
-    old.restart()
-    assert list(old.responses()) == list(new.responses())
+    old.rng.setstate(new.rng.getstate())
+    new.store.compress = True
+    for each in (old, new):  # now some events know their predecessor, and some do not
+        each.write(40)
+        each.compact(1000)
+    assert old.responses() == new.responses()
     scrub = Scrub(old.backend)
     while not scrub.is_done:
         scrub.step(1 << 20)
-    stores.close(old.backend)
-    assert check_directory(old.directory).has_checksums
 
 
-def test_child_process_converts_and_the_event_loop_catches_up(tmp_path: Path, stores: Stores) -> None:
-    old = Replica(stores, create_format_2(tmp_path / "old"))
-    old.write(100)
-    job = old.backend.begin_defragment(converts=True)
-    job.run()
-    old.write(20)
-    copy_round(old.backend, job)
-    before = old.records()
-    del before["meta"][[key for key, _ in before["meta"]].index(VERSION_KEY)]
-    old.backend.finish_defragment(job)
-    assert old.records() == before
-    stores.close(old.backend)
-    assert check_directory(old.directory).has_checksums
+MEMBERS: Records = {"members": [(b"a", b"first"), (b"b", b"second")]}
 
 
-def test_ordinary_defragmentation_keeps_the_format(tmp_path: Path, stores: Stores) -> None:
-    """Members of the previous release may still need a snapshot."""
-    backend = stores.open(create_format_2(tmp_path / "old"))
-    fill(backend, {b"k": b"v"})
-    job = backend.begin_defragment()
-    copy_round(backend, job)
-    backend.finish_defragment(job)
-    assert (backend.version, content(backend)) == (2, {b"k": b"v"})
-
-
-def convert(backend: Backend) -> None:
-    job = backend.begin_defragment(converts=True)
-    try:
-        copy_round(backend, job)
-    except NoSpaceError:
-        backend.abandon_defragment(job)
-        raise
-    backend.finish_defragment(job)
-
-
-def test_full_disk_leaves_the_old_store_until_there_is_space(small_disk: Path, stores: Stores) -> None:
-    directory = create_format_2(small_disk / "old")
-    backend, items = stores.open(directory), {b"%0100d" % number: b"v" for number in range(10_000)}
-    fill(backend, items)
-    names, filler = set(directory.iterdir()), small_disk / "filler"
-    filler.write_bytes(bytes(backend.disk_free_bytes - backend.in_use_bytes // 2))
-    with pytest.raises(NoSpaceError, match="not enough disk space"):
-        convert(backend)
-    assert (backend.version, content(backend), set(directory.iterdir())) == (2, items, names)
-    filler.unlink()
-    convert(backend)
-    assert (backend.version, content(backend)) == (3, items)
-
-
-def _convert_under_writes(directory: Path, step: int) -> None:
-    backend = Stores().open(directory)
-    fill(backend, {b"a": b"1"})
-    job = backend.begin_defragment(converts=True)
-    fill(backend, {b"b": b"2"})
-    checkpoint(backend)
-    fill(backend, {b"c": b"3"})
-    CrashAt(step)
-    copy_round(backend, job)
-    copy_round(backend, job)
-    backend.finish_defragment(job)
+def members_in(stores: Stores, directory: Path) -> Records:
+    backend = stores.open(directory)
+    members = list(backend.tables.members.all_items(backend.read()))
+    stores.drop(backend)
+    return {"members": members}
 
 
 @pytest.mark.slow
-def test_crash_at_any_step_leaves_the_old_store_or_the_converted_one(tmp_path: Path, stores: Stores) -> None:
-    """The WAL has the entries after the old store's checkpoint. The next attempt succeeds."""
-    found: list[tuple[int, bytes]] = []
-    directory = tmp_path / "snap"
-    while (status := in_child(partial(_convert_under_writes, create_format_2(directory), len(found)))) == CRASHED:
-        version = check_directory(directory).version
-        backend = stores.open(directory)
-        assert backend.version == version
-        recovered = content(backend)
-        found.append((version, b"".join(recovered)))
-        convert(backend)
-        assert (backend.version, content(backend)) == (3, recovered)
-        stores.drop(backend)
+@pytest.mark.parametrize("is_staged", [False, True], ids=["in place", "staged by the old release"])
+def test_crash_at_any_step_leaves_the_old_store_or_the_converted_one(
+    tmp_path: Path, stores: Stores, is_staged: bool
+) -> None:
+    directory, versions = tmp_path / "snap", []
+
+    def convert(step: int) -> None:
+        CrashAt(step)
+        convert_directory(directory, directory)
+
+    while True:
+        old_store(directory, {} if is_staged else MEMBERS)
+        if is_staged:
+            stage_next(directory, old_file(tmp_path / "source", MEMBERS))
+        if (status := in_child(partial(convert, len(versions)))) != CRASHED:
+            break
+        versions.append(check_directory(directory).version)
+        convert_directory(directory, directory)
+        assert members_in(stores, directory) == MEMBERS
         shutil.rmtree(directory)
-    assert status == 0
-    assert found == sorted(found)
-    assert set(found) == {(2, b"ab"), (3, b"abc")}
+    assert (status, set(versions), versions) == (0, {2, 3}, sorted(versions))
+
+
+def test_conversion_into_another_directory_only_reads_the_source(tmp_path: Path, stores: Stores) -> None:
+    directory = old_store(tmp_path / "old", MEMBERS, 1)
+    before = files(directory)
+    (tmp_path / "new").mkdir()
+    convert_directory(directory, tmp_path / "new")
+    assert (files(directory), members_in(stores, tmp_path / "new")) == (before, MEMBERS)
+    assert (has_old_store(directory), has_old_store(tmp_path / "new")) == (True, False)
+
+
+def test_corrupt_store_is_not_converted(tmp_path: Path) -> None:
+    data = old_store(tmp_path / "old", MEMBERS) / "data.mdb"
+    data.write_bytes(data.read_bytes().replace(b"afirst", b"zfirst"))
+    before = files(data.parent)
+    with pytest.raises(CorruptionError, match=r"table members: .* out of order"):
+        convert_directory(data.parent, data.parent)
+    assert files(data.parent) == before
+
+
+def test_unknown_table_is_not_dropped(tmp_path: Path) -> None:
+    directory = old_store(tmp_path / "old", {"other": [(b"k", b"v")]})
+    with pytest.raises(BackendError, match="unknown table b'other'"):
+        convert_directory(directory, directory)
+
+
+def test_corrupt_copy_does_not_replace_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory, finish = old_store(tmp_path / "old", MEMBERS), NewStore.finish
+    before = files(directory)
+
+    def finish_and_rot(store: NewStore) -> None:
+        finish(store)
+        store.path.write_bytes(store.path.read_bytes().replace(b"second", b"SECOND"))
+
+    monkeypatch.setattr(NewStore, "finish", finish_and_rot)
+    with pytest.raises(BackendError, match="The old store is unchanged") as raised:
+        convert_directory(directory, directory)
+    assert not isinstance(raised.value, CorruptionError), "the member would replace its intact store"
+    assert files(directory) == before

@@ -296,7 +296,7 @@ def test_only_an_unreadable_page_counts_as_corrupt(fragmented, monkeypatch, code
 
 def test_an_intact_store_passes_every_check(original, tmp_path):
     directory = shutil.copytree(original[0], tmp_path / "snap")
-    assert check_directory(directory).has_checksums
+    assert check_directory(directory).version == SCHEMA_VERSION
     assert not lmdb.verify.verify(str(directory))
 
 

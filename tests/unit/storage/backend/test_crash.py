@@ -17,7 +17,6 @@ import pytest
 from raftkv.storage.backend import Backend, Meta, NoSpaceError, install
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.snapshot.new_store import NewStore
-from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 
 
@@ -287,27 +286,3 @@ def test_bulk_load_fails_cleanly_on_a_full_disk(small_disk: Path, pages: int) ->
     with pytest.raises(NoSpaceError):
         NewStore(small_disk / "new", 1 << 20)
     assert not (small_disk / "new").exists()
-
-
-def test_adding_tables_fails_cleanly_on_a_full_disk(small_disk: Path, stores: Stores) -> None:
-    """Once there is space, it opens."""
-    snap = small_disk / "snap"
-    install(snap, make_old_data_file(small_disk, 2))
-    backend = stores.open(snap)
-    fill(backend, {b"k": b"v"})
-    backend.begin_write().drop(backend.tables.times.db)
-    backend.commit()
-    job = backend.begin_defragment()
-    job.run()
-    job.txn.abort()
-    stores.drop(backend)
-    install(snap, job.path)  # a file without a spare block
-    _leave_free(small_disk, 0)
-
-    def work() -> None:
-        with pytest.raises(NoSpaceError):
-            Backend.open(snap, map_size_bytes=16 << 20)
-
-    assert in_child(work) == 0
-    (small_disk / "others").unlink()
-    assert content(stores.open(snap)) == {b"k": b"v"}

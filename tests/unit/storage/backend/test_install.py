@@ -17,7 +17,6 @@ from raftkv.storage.backend import (
     ReceivedSnapshot,
     TooManyPinsError,
     resolve_received,
-    store_info,
 )
 from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
@@ -36,6 +35,7 @@ from tests.unit.storage.backend.received_support import (
     receiver,
     sender,
     snapshot_bytes,
+    store_info,
 )
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 

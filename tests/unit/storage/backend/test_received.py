@@ -22,13 +22,12 @@ from raftkv.storage.backend import (
     Meta,
     NoSpaceError,
     ReceivedSnapshot,
-    StoreInfo,
     resolve_received,
-    store_info,
 )
 from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.snapshot import received as received_module
 from raftkv.storage.backend.snapshot.received import received_name
+from raftkv.storage.backend.snapshot.saved_store import StoreInfo
 from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.tables import pose_as_format
 from tests.unit.storage.backend.received_support import (
@@ -44,6 +43,7 @@ from tests.unit.storage.backend.received_support import (
     receiver,
     sender,
     snapshot_bytes,
+    store_info,
 )
 from tests.unit.storage.backend.support import Stores, content
 
@@ -321,7 +321,7 @@ def test_store_info_rejects_unreadable_files(tmp_path: Path, stores: Stores, dat
     with pytest.raises(FileNotFoundError):
         store_info(tmp_path / "nothing")
     (tmp_path / "cut").write_bytes(data[:-4096])
-    with pytest.raises(CorruptionError, match=f"{len(data) - 4096} bytes of {len(data)}"):
+    with pytest.raises(CorruptionError, match=f"{len(data) - 4096:,} of {len(data):,} bytes"):
         store_info(tmp_path / "cut")
     for key, found in ((Meta.MEMBER_ID, "an id in it"), (Meta.CONSISTENT_INDEX, "consistent index: expected")):
         odd = sender(stores, tmp_path / found)

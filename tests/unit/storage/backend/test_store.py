@@ -21,9 +21,10 @@ from raftkv.storage.backend import (
     TooManyPinsError,
     install,
 )
+from raftkv.storage.backend.errors import OldFormatError
 from raftkv.storage.backend.lmdb_file import count_free_pages, free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS
-from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_consistent_index
+from raftkv.storage.backend.schema import pack_consistent_index
 from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
@@ -33,7 +34,6 @@ def test_new_store_is_empty_and_reported_as_created(tmp_path: Path, stores: Stor
     assert backend.recovered == (True, False, False, False, 0, 0)
     assert content(backend) == {}
     assert backend.durable_index == 0
-    assert (backend.version, backend.has_checksums) == (SCHEMA_VERSION, True)
 
 
 def test_clean_close_is_reported_and_keeps_everything(tmp_path: Path, stores: Stores) -> None:
@@ -364,11 +364,10 @@ def test_nearly_full_disk_reserves_less_than_a_full_step(
         backend.reserve(ahead + 3 * left)
 
 
-def test_tables_of_a_later_version_are_added(tmp_path: Path, stores: Stores) -> None:
+def test_a_store_of_an_earlier_format_is_not_opened(tmp_path: Path, stores: Stores) -> None:
     install(tmp_path / "snap", make_old_data_file(tmp_path, 1))
-    backend = stores.open(tmp_path / "snap")
-    assert backend.tables.times.get(backend.read(), b"x") is None
-    assert (backend.version, backend.has_checksums) == (2, False)
+    with pytest.raises(OldFormatError, match="has format 1"):
+        stores.open(tmp_path / "snap")
 
 
 @pytest.mark.parametrize("deletes", [False, True])

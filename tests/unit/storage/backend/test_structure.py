@@ -39,10 +39,9 @@ from raftkv.storage.backend.lmdb_file import (
 from raftkv.storage.backend.schema import pack_revision, pack_u64
 from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.backend.snapshot.changes import Pages
-from raftkv.storage.backend.snapshot.copy_targets import ConvertedCopy, ExactCopy
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
-from raftkv.storage.backend.table import Editor, Table
+from raftkv.storage.backend.table import Table
 from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import fill
 
@@ -274,7 +273,7 @@ def test_a_new_store_keeps_its_records_across_commits(tmp_path):
         store.note(1 << 30)
     store.finish()
     store.discard()
-    assert check_file(store.path).has_checksums
+    assert check_file(store.path).records
     with SavedStore(store.path) as saved:
         assert dict(saved.tables.current.items(saved.txn)) == {b"a": b"value", b"b": b"value"}
 
@@ -375,13 +374,11 @@ def test_a_copy_rejects_a_corrupt_list_of_tables(fd, tmp_path):
         Pages(fd, PAGE, tmp_path).tables(PLAIN)
 
 
-@pytest.mark.parametrize(
-    ("target", "options", "found"),
-    [(ExactCopy, {}, "unknown flags"), (ConvertedCopy, {"is_new": True}, "unknown table")],
-)
-def test_a_copy_rejects_a_table_that_it_cannot_reproduce(tmp_path, target, options, found):
-    with lmdb.open(str(tmp_path), max_dbs=64) as env, pytest.raises(BackendError, match=found):
-        target(env, tmp_path, **options).table(b"other", DUPS)
+def test_a_copy_rejects_a_table_that_it_cannot_reproduce(backend, monkeypatch):
+    job = backend.begin_defragment()
+    monkeypatch.setattr(Pages, "tables", lambda *_: {b"other": DUPS})
+    with pytest.raises(BackendError, match="unknown flags"):
+        list(job.steps())
 
 
 @pytest.mark.sources
@@ -397,20 +394,11 @@ def test_a_search_that_ends_at_the_wrong_record_is_noticed(backend, monkeypatch,
         list(getattr(table, method)(backend.read(), *arguments))
 
 
-@pytest.mark.parametrize(
-    "use",
-    [
-        lambda table, broken: table.put(broken, b"k", b"v"),
-        lambda table, broken: Editor(table, broken).find(b"k"),
-        lambda table, broken: Editor(table, broken).store(b"k", b"v"),
-    ],
-    ids=["put", "find", "store"],
-)
-def test_a_table_without_checksums_reports_the_corruption_that_lmdb_finds(tmp_path, use):
+def test_a_table_without_checksums_reports_the_corruption_that_lmdb_finds(tmp_path):
     table = Table("current", Mock(), lambda found: CorruptionError(tmp_path, found, ""))
     fail = Mock(side_effect=lmdb.CorruptedError("bad page"))
     with pytest.raises(CorruptionError, match=r"table current: .*bad page"):
-        use(table, Mock(get=fail, put=fail))
+        table.put(Mock(put=fail), b"k", b"v")
 
 
 def test_a_revision_of_the_wrong_length_is_not_returned(backend):
