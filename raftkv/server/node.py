@@ -65,7 +65,6 @@ from raftkv.server.lifecycle import Lifecycle, wait_running
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
 from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
-from raftkv.server.maintenance.converter import Converter
 from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_space import DiskSpace, DiskState
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
@@ -276,9 +275,7 @@ class Node:
         self.defragmenter = Defragmenter(
             backend, self.scheduler, writers, self.checkpoints, rebindables, fail, self._swap_lock
         )
-        convert = partial(self.defragment, converts=True)
-        self._converter = Converter(backend, self.applier.versions, convert, self.lifecycle)
-        self._maintained.subscribe(self._converter.on_tick, self.scrubber.on_tick)
+        self._maintained.subscribe(self.scrubber.on_tick)
         self._lease_checkpoints = LeaseCheckpoints(
             self.raft,
             self.lessor,
@@ -481,7 +478,6 @@ class Node:
                     self._lease_checkpoints.lacked_space and self.is_leader and self.disk.state >= DiskState.FULL
                 ),
                 Work.DEFRAGMENTATION: lambda: self.quota_keeper.lacks_space,
-                Work.CONVERSION: lambda: self._converter.lacks_space,
             }
         )
         self._ticked.subscribe(self.postponed.on_tick)
@@ -595,6 +591,9 @@ class Node:
         self.named_members = NamedMembers(self.config, self.peer_manager, self.lifecycle, tls)
         self.root_login = RootLogin(self.config, self.auth, self.raft, self.conditions, self.authenticator.hash)
         self._ticked.subscribe(self.named_members.on_tick, self.root_login.on_tick)
+        if booted.is_converted:
+            self.events.add("conversion", "converted its store to the current format, which has checksums")
+            self.content_checks.on_converted()
         self._verification = None
         if self.config.verifies_at_start and not booted.is_verified:
             hand_over = partial(self.leadership.hand_over, "while the store is verified")
@@ -784,20 +783,16 @@ class Node:
         """Seconds of the loop's monotonic clock, by which deadlines and leases are measured."""
         return self.loop.time()
 
-    async def defragment(self, *, converts: bool = False) -> None:
+    async def defragment(self) -> None:
         """Rewrite this member's store without its free pages. See `Defragmenter.run` for the details."""
         try:
-            await self.defragmenter.run(converts=converts)
+            await self.defragmenter.run()
         except Exception as failure:
             if self.lifecycle.report_if_corrupt(failure):
                 raise Stopped from failure
             raise
         self.quota.update()
-        if converts:
-            self.events.add("conversion", f"converted its store to format {self.backend.version}, which has checksums")
-            self.content_checks.on_converted()
-        else:
-            self.events.add("defragmentation", f"defragmented its store to {units.size(self.backend.size_bytes)}")
+        self.events.add("defragmentation", f"defragmented its store to {units.size(self.backend.size_bytes)}")
 
     def progress_interval_s(self) -> float:
         """The time until the next automatic progress notification."""

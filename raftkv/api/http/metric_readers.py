@@ -28,6 +28,7 @@ from raftkv.rpc.codes import GO_NAMES
 from raftkv.rpc.service import MethodKind
 from raftkv.server.maintenance.disk_space import DiskState
 from raftkv.server.maintenance.postponed import Work
+from raftkv.storage.backend import SCHEMA_VERSION
 from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
@@ -450,7 +451,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_backups_total": lambda: node.counters.backups,
         "raftkv_last_backup_timestamp_seconds": lambda: node.counters.last_snapshot_s,
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
-        "raftkv_store_format": lambda: node.backend.version,
+        "raftkv_store_format": lambda: SCHEMA_VERSION,
         **repair_readers(node.repairs, is_repairing=False),
         "raftkv_scrub_passes_total": lambda: node.scrubber.passes,
         "raftkv_scrub_bad_pages_total": lambda: node.scrubber.bad_pages,

@@ -90,7 +90,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge(
         "raftkv_disk_space_postponed",
         "1 while this work waits for disk space: append, apply, snapshot, checkpoint, compaction, lease_expiry, "
-        "lease_checkpoint, defragmentation or conversion.",
+        "lease_checkpoint or defragmentation.",
         ("work",),
     ),
     gauge(

@@ -23,6 +23,7 @@ from raftkv.server.transport import PeerCallError, SnapshotInfo, fetch_snapshot
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
+from raftkv.storage.upgrade import convert_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -241,7 +242,7 @@ class Installer:
         """In a thread: verify the snapshot, write this member's identity into it, and sync it."""
         identity = self._identity
         expect = Expected(info.applied, info.term, identity.cluster_id, info.conf_state, identity.member_id)
-        received.finish(expect)
+        received.finish(expect, convert_file)
 
     def _offer_to_core(self, message: Message, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
         if self._stopped:

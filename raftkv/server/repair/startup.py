@@ -18,7 +18,7 @@ from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
 from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot
+from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot, convert_store
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import should_force
 from raftkv.server.bootstrap.initial_cluster import fetch_members
@@ -47,6 +47,7 @@ from raftkv.server.transport import Identity, PeerCallError
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.upgrade import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.system.remedies import FULL_ERRNOS, remedy_for
@@ -103,6 +104,7 @@ class Startup:
         """The reason why the member is not serving. It has no paths or keys, because probes need no login."""
         self.conditions: Final = Conditions()
         self.history = read_history(config.data_dir)
+        self._has_converted = False
 
     @property
     def is_repairing(self) -> bool:
@@ -147,6 +149,8 @@ class Startup:
                 verify = verify or marked is not None or should_force(config)
                 if verify:
                     await self._verify()
+                if has_old_store(MemberPaths(config.data_dir).store):
+                    await self._convert()
             else:
                 verify_bootstrap(config)
             if should_force(config):
@@ -164,6 +168,8 @@ class Startup:
         except OSError as failure:
             text = f"the data directory {config.data_dir} cannot be used: {failure.strerror}"
             raise StartError(text, remedy_for(failure)) from failure
+        if self._has_converted:
+            return booted._replace(is_verified=True, is_converted=True)
         return booted._replace(is_verified=True) if verify and has_data else booted
 
     async def _find_cluster_as_lost(self) -> InitialCluster | None:
@@ -206,6 +212,15 @@ class Startup:
         finally:
             self._end(Condition.VERIFYING)
             lock.release()
+
+    async def _convert(self) -> None:
+        """`boot` would do it too, but without responding to probes and signals."""
+        await self._begin(Condition.VERIFYING, "converting its store to the current format")
+        try:
+            await run_detached(partial(convert_store, self._config))
+        finally:
+            self._end(Condition.VERIFYING)
+        self._has_converted = True
 
     async def _begin(self, condition: Condition, activity: str, *, others_serve: bool = False) -> None:
         """`others_serve`: close the client ports, because the others serve and a restart would do no harm."""

@@ -21,7 +21,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.server.whole_entries import when_whole
-from raftkv.storage.backend import BackendError, CorruptionError
+from raftkv.storage.backend import SCHEMA_VERSION, BackendError, CorruptionError
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
@@ -127,7 +127,7 @@ class SnapshotServer:
 
     def open(self, call: Call, reader: int, request: peer_pb2.OpenCopyRequest) -> None:
         reads = request.schema_version or 1
-        if reads < self._backend.version:
+        if reads < SCHEMA_VERSION:
             self._reject_too_old(call, reader, reads)
         else:
             when_whole(self._loop, self._backend, call, lambda: self._open_now(call, reader, request))
@@ -183,7 +183,7 @@ class SnapshotServer:
         if reader in self._expected:
             self._expected[reader] = self._loop.time() + TOO_OLD_S
             self._too_old.add(reader)
-        fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": self._backend.version}
+        fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": SCHEMA_VERSION}
         _log.warning(
             "lagging peer does not support this store format: upgrade it so that it can catch up",
             extra={"kv": fields},
@@ -192,7 +192,7 @@ class SnapshotServer:
         call.fail(
             Code.FAILED_PRECONDITION,
             f"upgrade this member first: it reads stores of format {reads}, and the snapshot would have format "
-            f"{self._backend.version}",
+            f"{SCHEMA_VERSION}",
         )
 
     def read(self, call: Call, request: peer_pb2.ReadCopyRequest) -> None:

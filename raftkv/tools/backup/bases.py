@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 from raftkv.state.apply.lineage import Lineage, TermStart
 from raftkv.state.mvcc import Store, times
-from raftkv.storage.backend import CorruptionError, Meta, store_info
+from raftkv.storage.backend import CorruptionError, Meta
 from raftkv.storage.backend.schema import unpack_u64
-from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_chunks
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
+from raftkv.storage.upgrade import open_saved
 from raftkv.tools.backup.catalog import FORMAT, Base
 from raftkv.tools.backup.errors import CorruptBackup
 
@@ -43,10 +43,10 @@ async def take_store(client: AsyncClient, path: Path) -> None:
 
 def describe(path: Path, generation: str, taken_s: int) -> Base:
     """The manifest of a snapshot. Raises CorruptionError, SchemaError, OSError."""
-    info = store_info(path)
-    if info.cluster_id is None:
-        raise CorruptionError(path, "it does not name its cluster", "take a new one")
-    with SavedStore(path) as saved:
+    with open_saved(path) as saved:
+        info = saved.info()
+        if info.cluster_id is None:
+            raise CorruptionError(path, "it does not name its cluster", "take a new one")
         store = Store(saved.tables)
         store.load(saved.txn)
         span = None if saved.tables.times is None else times.span_s(saved.txn, saved.tables)
@@ -70,7 +70,8 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
 
 def terms_of(path: Path) -> tuple[TermStart, ...]:
     """Those of a snapshot. Raises CorruptionError, OSError."""
-    return tuple(Lineage.load(store_info(path).lineage).starts())
+    with open_saved(path) as saved:
+        return tuple(Lineage.load(saved.info().lineage).starts())
 
 
 def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients) -> Base:

@@ -159,7 +159,7 @@ async def test_conversion_schedules_a_check(make_cluster: MakeCluster, monkeypat
     wrong = (await cluster.followers())[0]
     monkeypatch.setattr(content_checks, "SOON_S", 0.5)
     change_value(wrong.node)
-    await wrong.node.defragment(converts=True)
+    wrong.node.content_checks.on_converted()
     await assert_repaired_without_alarm(cluster, wrong)
 
 

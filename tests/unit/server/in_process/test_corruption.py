@@ -63,7 +63,7 @@ async def test_commit_index_beyond_the_log_means_a_corrupt_wal(cluster: InProces
 
 
 async def test_defragmentation_reports_corruption(cluster: InProcessCluster) -> None:
-    async def fail(_converts: bool) -> None:
+    async def fail() -> None:
         raise ERROR
 
     node: Any = (await cluster.followers())[0].node

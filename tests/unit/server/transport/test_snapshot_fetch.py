@@ -182,7 +182,7 @@ async def test_whole_snapshot_is_transferred(sender: Sender, fetcher: Fetcher) -
 async def test_newer_store_format_is_rejected_before_transfer(
     sender: Sender, fetcher: Fetcher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Backend, "version", SCHEMA_VERSION + 1)
+    monkeypatch.setattr("raftkv.server.transport.snapshot_server.SCHEMA_VERSION", SCHEMA_VERSION + 1)
     with pytest.raises(PeerCallError, match=f"upgrade this member first: .* format {SCHEMA_VERSION}, "):
         await fetcher.fetch()
     assert not fetcher.info

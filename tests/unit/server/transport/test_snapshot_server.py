@@ -87,7 +87,6 @@ class Harness:
         self.applied = 50
         self.is_partially_applied = False
         self.waiting_snapshots = 0
-        self.version = SCHEMA_VERSION
         self.failure: Exception | None = None
         self.created: list[FakeSnapshot] = []
         self.ended: list[tuple[int, bool]] = []
@@ -321,7 +320,6 @@ def test_unfetched_offer_times_out(harness: Harness) -> None:
 
 def test_member_with_older_format_is_told_to_upgrade(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     """The first release does not send its format, which is 1."""
-    harness.version = 2
     harness.snapshots.expect(READER)
     rejected = harness.open(reads=0)
     assert rejected.status is not None
@@ -329,13 +327,12 @@ def test_member_with_older_format_is_told_to_upgrade(harness: Harness, caplog: p
     assert rejected.status[1].startswith("upgrade this member first: it reads stores of format 1")
     assert "upgrade it" in caplog.text
     assert not harness.created, "a snapshot would pin pages of the store"
-    for reads in (2, 3):
+    for reads in (SCHEMA_VERSION, SCHEMA_VERSION + 1):
         assert harness.open(OTHER, reads=reads).status == (Code.OK, "")
 
 
 def test_outdated_member_gets_new_offer_when_it_reconnects(harness: Harness) -> None:
     """An upgrade is a restart. Until then offers are rare, because each rejection is logged on both members."""
-    harness.version = 2
     for _ in range(2):
         harness.snapshots.expect(READER)
         harness.open(reads=1)
@@ -397,10 +394,9 @@ def test_reconnected_reader_must_resume_soon(harness: Harness, resumes: bool) ->
 
 def test_upgraded_member_with_open_snapshot_gets_no_new_offer(harness: Harness) -> None:
     """`raftkv rebuild` fetches without an offer."""
-    harness.version = 2
     harness.snapshots.expect(READER)
     harness.open(reads=1)
-    assert harness.open(reads=2).status == (Code.OK, "")
+    assert harness.open().status == (Code.OK, "")
     harness.snapshots.on_member_connected(READER)
     assert harness.ended == []
 

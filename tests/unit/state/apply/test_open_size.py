@@ -14,7 +14,6 @@ from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
 from raftkv.storage.backend.space import reservation
 from tests.unit.state.apply.support import Machine, Request, compact, delete, grant, put, raw, revoke
 from tests.unit.state.apply.test_reserved import apply as apply_entry
-from tests.unit.storage.backend.test_conversion import create_format_2
 
 KEYS = [b"%040d" % number for number in range(4000)]
 BATCH = 20
@@ -114,17 +113,12 @@ def test_pages_that_a_growing_record_leaves_behind_are_reserved(machine: Machine
     assert 4 << 20 < commit(machine)[0] <= reserved_bytes
 
 
-@pytest.mark.parametrize("keys", [0, 9], ids=["a table becomes empty", "a tree becomes lower"])
-def test_roots_that_are_freed_are_counted(machine: Machine, keys: int) -> None:
-    """Only tables of format 2 can be empty."""
-    if not keys:
-        machine.close()
-        create_format_2(machine.directory)
-        machine._open()
+def test_roots_that_are_freed_are_counted(machine: Machine) -> None:
+    """When a tree becomes lower."""
     fill(machine, (put(key, Random(0).randbytes(1 << 20)) for key in KEYS[:8]))
     machine.backend._space.index_bytes = None  # with that limit, some of them count among the values
     for lease in range(1, 300):
-        apply(machine, [grant(lease), *(put(b"%0400d" % each, lease=lease) for each in range(keys)), revoke(lease)])
+        apply(machine, [grant(lease), *(put(b"%0400d" % each, lease=lease) for each in range(9)), revoke(lease)])
     taken_bytes, reserved_bytes = commit(machine)
     assert taken_bytes <= reserved_bytes
 
