@@ -151,7 +151,7 @@ class FullMembers:
             self._call_leader(peer_pb2.ForwardRequest.DISK_FULL, body, self._on_reported, None, until_s)
 
     def _on_reported(self, _context: None, _response: bytes | Exception) -> None:
-        """The result does not matter: the report is repeated. A leader of an older version rejects it."""
+        """The result does not matter: the report is repeated."""
         self._reporting = False
 
     def is_dispensable(self, member_id: int) -> bool:

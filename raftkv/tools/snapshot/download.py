@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
+from raftkv.client import EtcdError, PermissionDenied, Unavailable
 from raftkv.client._errors import TEXT_LEARNER, cause_in, is_absent, is_sent_away
 from raftkv.client._methods import QUOTA_LIST
 from raftkv.client._starting import not_waiting_for_start
@@ -20,7 +20,6 @@ from raftkv.errors import StartError
 from raftkv.pb import quota_pb2
 from raftkv.rpc.causes import TEXT_UNCONFIRMED, Cause
 from raftkv.rpc.codes import Code
-from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
@@ -179,7 +178,7 @@ class OnlineSave:
     async def _read(self, target: Target, why_stale: str) -> _Source:
         """Raises EtcdError."""
         client = await self._clients.enter_async_context(not_waiting_for_start(target.client(self._request_s)))
-        if why_stale:  # a member of 0.6.0 that does not serve still tells its status
+        if why_stale:  # a member that does not serve still tells its status
             revision = (await client.maintenance.status()).header.revision
         else:
             revision = (await client.range(b"\0", count_only=True)).header.revision
@@ -195,11 +194,6 @@ class OnlineSave:
                 maintenance.snapshot_chunks(own_format=self._own_format, allow_stale=is_stale)
             ) as chunks:
                 async for chunk in chunks:
-                    if not (self._own_format or writer.written_bytes or _may_be_etcd_format(chunk.blob)):
-                        raise Refused(
-                            "this member runs an older release, which cannot write a snapshot in etcd's format; "
-                            "upgrade it, or save the snapshot without --format=etcd"
-                        )
                     writer.write(chunk.blob)
                     if self._progress is not None:
                         self._progress(writer.written_bytes, writer.written_bytes + chunk.remaining_bytes)
@@ -251,11 +245,6 @@ async def _count_quotas(source: _Source) -> int:
     except EtcdError:
         return 0
     return len(response.quotas)
-
-
-def _may_be_etcd_format(first_chunk: bytes) -> bool:
-    """An older release ignores the requested format and sends its own."""
-    return not first_chunk or first_chunk.startswith(file_start())
 
 
 def _is_learner_error(failure: EtcdError) -> bool:
