@@ -108,9 +108,9 @@ class Scrubber:
             with closing(Scrub(self._backend)) as scrub:
                 yield from self._steps(scrub)
             outcome = None
-            if scrub.is_done and device_agrees:
+            if device_agrees:
                 self._on_pass(self._clock() - started_s, scrub.records)
-            elif scrub.is_done:
+            else:
                 self._due_s = self._clock() + self._interval_s
         except CorruptionError as error:  # the backend has reported it
             outcome, self._due_s = error, math.inf

@@ -9,7 +9,7 @@
     authRoles         name -> Role
     members           member id in hexadecimal -> JSON
     members_removed   member id in hexadecimal -> "removed"
-    cluster           see `Cluster`
+    cluster           "clusterVersion" -> such as 3.7.0. Since 3.5
 
 A revision is `main 8B _ sub 8B`, with a `t` after it for a tombstone.
 """
@@ -60,10 +60,3 @@ class Auth:
     """0x01 or 0x00."""
     REVISION: Final = b"authRevision"
     """U64."""
-
-
-class Cluster:
-    """Keys of the bucket `cluster`. Since 3.5."""
-
-    VERSION: Final = b"clusterVersion"
-    """Such as 3.7.0."""

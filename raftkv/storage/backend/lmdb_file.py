@@ -85,7 +85,6 @@ class MetaPage(NamedTuple):
     """The content of one meta page."""
 
     page_size: int
-    map_size_bytes: int
     free_root: int
     """Page number of the root of the free-list tree; NO_PAGE if nothing is free."""
     last_page: int
@@ -132,12 +131,12 @@ def parse_meta(page: bytes) -> MetaPage | None:
     """None if these bytes are not a meta page of this format."""
     if len(page) < _META.size or not page[_FLAGS_AT] & _META_FLAG:
         return None
-    magic, version, _, map_size, page_size, _, _, _, _, _, _, free_root, last_page, txn_id = _META.unpack_from(page)
+    magic, version, _, _, page_size, _, _, _, _, _, _, free_root, last_page, txn_id = _META.unpack_from(page)
     if magic != MAGIC or version != DATA_VERSION:
         return None
     if page_size & (page_size - 1) or not MIN_PAGE_BYTES <= page_size <= MAX_PAGE_BYTES or last_page < 1:
         return None
-    return MetaPage(page_size, map_size, free_root, last_page, txn_id)
+    return MetaPage(page_size, free_root, last_page, txn_id)
 
 
 def parse_metas(raw: bytes) -> MetaPages | None:

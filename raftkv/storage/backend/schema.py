@@ -37,9 +37,9 @@ class Tables(NamedTuple):
     """All tables. Field names are the names on disk, and their order is that of the digests (header.py)."""
 
     current: Table
-    """user key (<= KEY_CHUNK bytes), or chunk + LONGER -> record, or child node id. See `pack_current`."""
+    """user key (<= KEY_CHUNK bytes), or chunk + LONGER -> record, or child node id. See `unpack_current`."""
     current_ext: Table
-    """node id 8B + chunk, or node id 8B + chunk + LONGER -> record, or child node id. See `pack_node_key`."""
+    """node id 8B + chunk, or node id 8B + chunk + LONGER -> record, or child node id. See `unpack_node_key`."""
     events: Events
     """revision (`pack_revision`) -> etcd `Event` protobuf bytes, perhaps compressed (state/mvcc/compression.py). New
     events are appended at the end. Values are stored only here."""
@@ -240,13 +240,6 @@ class CurrentRecord(NamedTuple):
     live: bool
 
 
-def pack_current(mod_main: int, mod_sub: int, create: int, version: int, lease: int, *, live: bool) -> bytes:
-    """Record of `current`. Raises SchemaError when the numbers contradict each other."""
-    record = CurrentRecord(mod_main, mod_sub, create, version, lease, live)
-    _check_current(record)
-    return CURRENT_HEADER.pack(*record[:5]) + (LIVE if live else b"")
-
-
 def unpack_current(raw: bytes) -> CurrentRecord:
     if len(raw) < CURRENT_HEADER_BYTES:
         raise SchemaError(f"current: {len(raw)} bytes are shorter than the header")
@@ -302,17 +295,8 @@ def is_truncated(short: bytes) -> bool:
     return len(short) == TRUNCATED_KEY_BYTES
 
 
-def pack_node_key(node_id: int, chunk: bytes, *, longer: bool = False) -> bytes:
-    """Key in `current_ext`. A chunk has 1 .. KEY_CHUNK bytes, and exactly KEY_CHUNK if longer keys follow below it."""
-    if not 0 < node_id <= _U64_MAX:
-        raise PackError(f"{node_id} is not a node id")
-    if not 0 < len(chunk) <= KEY_CHUNK or (longer and len(chunk) != KEY_CHUNK):
-        raise PackError(f"a chunk of {len(chunk)} bytes")
-    return U64.pack(node_id) + chunk + LONGER if longer else U64.pack(node_id) + chunk
-
-
 def unpack_node_key(raw: bytes) -> tuple[int, bytes, bool]:
-    """(node id, chunk, longer)."""
+    """(node id, chunk, whether longer keys follow below it) of a key in `current_ext`."""
     size = len(raw) - NODE_ID_BYTES
     if not 0 < size <= LONGER_KEY_BYTES:
         raise SchemaError(f"current_ext: a key of {len(raw)} bytes")

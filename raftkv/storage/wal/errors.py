@@ -5,7 +5,7 @@
     ├── WalExistsError       the directory already has a WAL
     ├── WalCorruptError      bytes that were on disk have changed or are missing
     │   └── WalFormatError   the bytes are intact, but a newer release wrote them
-    ├── WalMetadataError     the WAL belongs to another member or cluster
+    ├── WalMetadataError     a segment belongs to another member or cluster
     └── WalIoError           a read, write or sync failed
         └── WalFullError     the disk is full, or a quota or the file size limit is reached
 
@@ -34,7 +34,7 @@ class WalExistsError(WalError):
 
 
 class WalMetadataError(WalError):
-    """The WAL has different metadata (member id and cluster id) than the caller expects."""
+    """A segment has other metadata (member id and cluster id) than those before it."""
 
 
 class WalCorruptError(WalError):

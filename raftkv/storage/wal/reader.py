@@ -112,9 +112,8 @@ class SegmentReport(NamedTuple):
 class LogReader:
     """Replays the segments of a directory. `contents` and `tail` are complete once `run` is exhausted."""
 
-    def __init__(self, directory: Path, metadata: bytes | None = None) -> None:
+    def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._expected_metadata = metadata
         self._replay: _Replay | None = None
         self._ended_at: tuple[Path, int] | None = None
         """End of the frames in the previous segment. An error reports this position if the next segment does not
@@ -213,8 +212,6 @@ class LogReader:
         return frame, header
 
     def _begin(self, header: SegmentHeader) -> None:
-        if self._expected_metadata is not None and header.metadata != self._expected_metadata:
-            raise WalMetadataError(f"the write-ahead log in {self._directory} belongs to another member or cluster")
         base = LogPosition(header.first_index - 1, header.last_term)
         self._replay = _Replay(WalContents(header.metadata, header.hard_state, base))
 

@@ -191,19 +191,13 @@ class Wal:
 
     @classmethod
     def open(
-        cls,
-        directory: Path,
-        *,
-        metadata: bytes | None = None,
-        segment_bytes: int = SEGMENT_BYTES,
-        unsafe_no_fsync: bool = False,
+        cls, directory: Path, *, segment_bytes: int = SEGMENT_BYTES, unsafe_no_fsync: bool = False
     ) -> tuple[Wal, WalContents]:
         """Read the WAL, remove a torn tail, and prepare to append.
 
-        `metadata`: if given, it must match the stored metadata. Raises WalMissingError, WalCorruptError and
-        WalMetadataError, in which case nothing is changed, and WalIoError.
+        Raises WalMissingError, WalCorruptError and WalMetadataError, in which case nothing is changed, and WalIoError.
         """
-        reader = LogReader(directory, metadata)
+        reader = LogReader(directory)
         for _ in reader.run():
             pass
         contents, tail = reader.contents, reader.tail

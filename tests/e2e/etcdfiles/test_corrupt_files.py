@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from raftkv.state.etcdfiles.bbolt.layout import PAGE_ID
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
 from raftkv.state.etcdfiles.conversion import convert
@@ -91,7 +90,7 @@ def test_buckets_that_share_pages_are_rejected(files: EtcdFiles, tmp_path: Path)
     assert keys is not None
     for number in range(100):
         name = b"x%02d" % number
-        raw = raw.replace(name + bytes(8), name + PAGE_ID.pack(keys._root))
+        raw = raw.replace(name + bytes(8), name + keys._root.to_bytes(8, "little"))
     path.write_bytes(raw)
     with EtcdDatabase(path) as database, pytest.raises(CorruptionError, match="several buckets have the same pages"):
         database.summary()

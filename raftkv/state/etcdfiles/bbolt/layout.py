@@ -8,7 +8,7 @@ what follows:
     branch     `count` times `BRANCH`, then the keys. Each is the first key of that child. bbolt searches for it when it
                changes the child, and would write a corrupt tree if it were another key
     leaf       `count` times `LEAF`, then keys and values. A value follows its key directly
-    freelist   `count` page ids. With a count of `FREELIST_IS_LONG`, the first "id" is the true count
+    freelist   `count` page ids. raftkv neither reads nor writes one
 
 Positions (`pos`) count from the start of the element that contains them, not of the page. Keys are unique and ascend in
 byte order.
@@ -36,21 +36,16 @@ MAX_PAGE_BYTES: Final = 1 << 24
 BRANCH_PAGE: Final = 0x01
 LEAF_PAGE: Final = 0x02
 META_PAGE: Final = 0x04
-FREELIST_PAGE: Final = 0x10
 """Flags of a page. It has exactly one of them."""
 BUCKET_FLAG: Final = 0x01
 """Flag of a leaf element whose value is a bucket."""
 
 NO_FREELIST: Final = (1 << 64) - 1
 """Replaces the page id of the freelist if the file has none. bbolt then finds the free pages when it opens the file."""
-FREELIST_IS_LONG: Final = 0xFFFF
 
-MAX_ELEMENTS: Final = 0xFFFE
-"""Maximum elements in a branch or leaf page."""
 MAX_NODE_BYTES: Final = 0x7FFFFFFF
 """bbolt reads nothing beyond this distance from the start of a page."""
 MAX_KEY_BYTES: Final = 32768
-MAX_VALUE_BYTES: Final = (1 << 31) - 2
 
 PAGE: Final = Struct("<QHHI")
 """id, flags, count, overflow."""
@@ -60,7 +55,6 @@ LEAF: Final = Struct("<IIII")
 """flags, pos, key size, value size."""
 BUCKET: Final = Struct("<QQ")
 """page id of the root, sequence."""
-PAGE_ID: Final = Struct("<Q")
 
 _META: Final = Struct("<IIIIQQQQQ")
 _CHECKSUM: Final = Struct("<Q")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.state.mvcc.codec import delete_event, encode_kv
-from raftkv.storage.backend.schema import LONGER, Meta, pack_current, pack_revision
+from raftkv.storage.backend.schema import CURRENT_HEADER, LIVE, LONGER, Meta, pack_revision
 from tests.support.tables import overwrite
 from tests.unit.state.mvcc.support import Disk
 
@@ -32,7 +32,7 @@ CORRUPTIONS: dict[str, tuple[str, bytes, bytes | None]] = {
     "extra history": ("history", b"x", pack_revision(4, 0)),
     "history above the newest revision": ("history", b"a", pack_revision(30, 0)),
     "missing record": ("current", b"c", None),
-    "record differs from its event": ("current", b"c", pack_current(4, 0, 3, 2, 0, live=True)),
+    "record differs from its event": ("current", b"c", CURRENT_HEADER.pack(4, 0, 3, 2, 0) + LIVE),
     "truncated record": ("current", b"c", b"short"),
     "missing branch": ("current", LONG[:480] + LONGER, None),
     "missing next node id": ("meta", Meta.NEXT_NODE_ID, None),

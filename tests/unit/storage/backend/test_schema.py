@@ -36,16 +36,14 @@ def test_revisions_sort_by_number(a: tuple[int, int], b: tuple[int, int]) -> Non
     assert (a < b) == (schema.pack_revision(*a) < schema.pack_revision(*b))
 
 
-@given(st.integers(1, I64_MAX), st.integers(0, 9), st.integers(1, I64_MAX), lease_ids | st.just(0), st.binary())
-def test_current_round_trip(mod: int, sub: int, version: int, lease: int, encoded_kv: bytes) -> None:
-    raw = schema.pack_current(mod, sub, mod, version, lease, live=True)
+@given(st.integers(1, I64_MAX), st.integers(0, 9), st.integers(1, I64_MAX), lease_ids | st.just(0))
+def test_current_round_trip(mod: int, sub: int, version: int, lease: int) -> None:
+    raw = schema.CURRENT_HEADER.pack(mod, sub, mod, version, lease) + schema.LIVE
     assert schema.unpack_current(raw) == (mod, sub, mod, version, lease, True)
-    as_format_1 = raw[: schema.CURRENT_HEADER_BYTES] + b"\x12" + encoded_kv
-    assert schema.unpack_current(as_format_1) == (mod, sub, mod, version, lease, True)
 
 
 def test_tombstone_is_recognized_by_its_length() -> None:
-    assert schema.unpack_current(schema.pack_current(7, 1, 0, 0, 0, live=False)) == (7, 1, 0, 0, 0, False)
+    assert schema.unpack_current(schema.CURRENT_HEADER.pack(7, 1, 0, 0, 0)) == (7, 1, 0, 0, 0, False)
 
 
 @given(user_keys)
@@ -71,17 +69,9 @@ def test_lease_key_round_trip(lease_id: int, key: bytes) -> None:
 
 @given(st.integers(1, U64_MAX), st.binary(min_size=1, max_size=480))
 def test_node_key_round_trip(node_id: int, chunk: bytes) -> None:
-    assert schema.unpack_node_key(schema.pack_node_key(node_id, chunk)) == (node_id, chunk, False)
+    assert schema.unpack_node_key(schema.pack_u64(node_id) + chunk) == (node_id, chunk, False)
     full = chunk.ljust(schema.KEY_CHUNK, b"\xff")
-    assert schema.unpack_node_key(schema.pack_node_key(node_id, full, longer=True)) == (node_id, full, True)
-
-
-def test_longer_keys_sort_directly_after_their_chunk() -> None:
-    chunk = b"a" * schema.KEY_CHUNK
-    plain, branch = schema.pack_node_key(1, chunk), schema.pack_node_key(1, chunk, longer=True)
-    following = schema.pack_node_key(1, chunk[:-1] + b"b")
-    assert plain < branch < following
-    assert len(branch) <= schema.MAX_TABLE_KEY_BYTES
+    assert schema.unpack_node_key(schema.pack_u64(node_id) + full + schema.LONGER) == (node_id, full, True)
 
 
 @given(lease_ids, st.integers(1, I64_MAX), st.integers(0, 1 << 40), st.integers(0, U64_MAX), st.integers(1, 9))
@@ -110,17 +100,13 @@ INVALID: list[Callable[[], object]] = [
     lambda: schema.pack_consistent_index(5, 0),
     lambda: schema.unpack_consistent_index(b"\x00" * 15),
     lambda: schema.unpack_consistent_index(bytes(8) + b"\x00" * 7 + b"\x01"),
-    lambda: schema.pack_current(0, 0, 0, 0, 0, live=False),
-    lambda: schema.pack_current(5, 0, 6, 1, 0, live=True),  # created after it was modified
-    lambda: schema.pack_current(5, 0, 5, 0, 0, live=True),  # a live key has a version
-    lambda: schema.pack_current(5, 0, 5, 1, 0, live=False),  # half a tombstone
+    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(0, 0, 0, 0, 0)),
+    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(5, 0, 6, 1, 0) + schema.LIVE),  # created after its change
+    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(5, 0, 5, 0, 0) + schema.LIVE),  # without a version
+    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(5, 0, 5, 1, 0)),  # half a tombstone
     lambda: schema.unpack_current(b"\x00" * 35),
     lambda: schema.unpack_current(b"\x00" * 40),
     lambda: schema.short_key(b""),
-    lambda: schema.pack_node_key(0, b"a"),
-    lambda: schema.pack_node_key(1, b""),
-    lambda: schema.pack_node_key(1, b"a" * 481),
-    lambda: schema.pack_node_key(1, b"a", longer=True),
     lambda: schema.unpack_node_key(b"12345678"),
     lambda: schema.unpack_node_key(b"12345678" + b"a" * 481),
     lambda: schema.unpack_node_key(bytes(8) + b"a"),

@@ -47,7 +47,7 @@ from tests.unit.storage.backend.support import fill
 
 PAGE = 512
 HEADER = struct.Struct("<QHHHH")
-META = MetaPage(PAGE, 1 << 20, free_root=2, last_page=4, txn_id=5)
+META = MetaPage(PAGE, free_root=2, last_page=4, txn_id=5)
 PLAIN = Tree(0, 0, depth=1, entries=1, root=2)
 DUPS = PLAIN._replace(flags=DUPSORT)
 

@@ -42,7 +42,7 @@ def create(directory: Path, **options: object) -> Wal:
 
 
 def reopen(directory: Path) -> tuple[Wal, WalContents]:
-    return Wal.open(directory, metadata=METADATA, segment_bytes=SEGMENT_BYTES)
+    return Wal.open(directory, segment_bytes=SEGMENT_BYTES)
 
 
 def read(directory: Path) -> WalContents:

@@ -11,11 +11,9 @@ import pytest
 from raftkv.raft import EntryType, HardState
 from raftkv.storage.wal import (
     LogPosition,
-    Wal,
     WalCorruptError,
     WalExistsError,
     WalIoError,
-    WalMetadataError,
     WalMissingError,
     verify,
 )
@@ -390,12 +388,6 @@ def test_a_log_whose_directory_cannot_be_listed_is_not_missing(
         with pytest.raises((OSError, WalIoError), match="Input/output error"):
             reopen(directory)
     assert len(segments(directory)) == 1
-
-
-def test_log_of_another_member_is_rejected(directory: Path) -> None:
-    create(directory).close()
-    with pytest.raises(WalMetadataError):
-        Wal.open(directory, metadata=b"node 2 of cluster 2")
 
 
 def _three_segments(directory: Path) -> list[Path]:
