@@ -33,13 +33,22 @@ _KINDS: Final[dict[str, type[BackendError]]] = {
 }
 
 
-class KilledBySignal(BackendError):
-    """A signal killed the process: an operator, a lack of memory, or a corrupt page was the cause."""
+class Cancellation:
+    """Lets any thread kill the child of a piece of work, also one that has not started yet."""
 
-    def __init__(self, action: str, signal_number: int) -> None:
-        name = signal.strsignal(signal_number) or "unknown"
-        super().__init__(f"the process for {action} was killed by signal {signal_number} ({name})")
-        self.signal_number = signal_number
+    def __init__(self) -> None:
+        self._child: subprocess.Popen[bytes] | None = None
+        self.is_cancelled = False
+
+    def on_start(self, child: subprocess.Popen[bytes]) -> None:
+        self._child = child
+        if self.is_cancelled:
+            child.kill()
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        if self._child is not None:
+            self._child.kill()
 
 
 def run_in_child(
@@ -76,7 +85,7 @@ def start_child(
 def wait_for_child(action: str, child: subprocess.Popen[bytes], on_line: Callable[[bytes], None] | None = None) -> None:
     """Waits for a child to exit. Call it in a worker thread.
 
-    Raises the function's own BackendError or OSError, KilledBySignal, or BackendError for everything else.
+    Raises the function's own BackendError or OSError, or BackendError for everything else.
     """
     last_line = ""
     with child:
@@ -85,8 +94,9 @@ def wait_for_child(action: str, child: subprocess.Popen[bytes], on_line: Callabl
             last_line = line.decode("utf-8", "replace").strip() or last_line
             if on_line is not None:
                 on_line(line)
-    if child.returncode < 0:
-        raise KilledBySignal(action, -child.returncode)
+    if child.returncode < 0:  # by an operator, for lack of memory, or by a corrupt page
+        name = signal.strsignal(-child.returncode) or "unknown"
+        raise BackendError(f"the process for {action} was killed by signal {-child.returncode} ({name})")
     if child.returncode == _RAISED:
         raise _decode(json.loads(last_line))
     if child.returncode:

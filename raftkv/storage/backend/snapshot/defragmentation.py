@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
@@ -33,7 +32,7 @@ from raftkv.storage.backend.files import remove_large
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME, DUPFIXED, DUPSORT, EMPTY, MetaPages, Tree, read_metas
 from raftkv.storage.backend.snapshot.changes import Pages
-from raftkv.storage.backend.snapshot.child_process import run_in_child
+from raftkv.storage.backend.snapshot.child_process import Cancellation, run_in_child
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.storage.backend.table import Record, Table
 from raftkv.system.remedies import FULL_ERRNOS
@@ -76,10 +75,8 @@ class Defragmentation:
 
     def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int) -> None:
         self._directory = directory
-        self._child: subprocess.Popen[bytes] | None = None
-        self._cancelled = False
+        self._cancellation = Cancellation()
         self._metas = metas
-        self._verification: Verification | None = None
         self._round = _Round(EMPTY, metas.main_tree, metas.newest.page_size, metas.size_bytes, in_use_bytes)
         self._old_txn: ReadTxn | None = None
         """Pins the snapshot that the round starts from."""
@@ -101,10 +98,7 @@ class Defragmentation:
             _allocate(fd, 0, self._round.in_use_bytes)
         path = self._directory / DATA_NAME
         with path.open("rb") as file:
-            self._verification = Verification(file.fileno(), self._metas, path)
-        if self._cancelled:
-            self._verification.cancel()
-        self._verification.run()
+            Verification(file.fileno(), self._metas, path, self._cancellation).run()
 
     def run(self) -> None:
         """Runs in a worker thread. Writes the round in a child process, and syncs it."""
@@ -112,12 +106,14 @@ class Defragmentation:
             # By descriptor, not by name: if this process dies and the next one removes the file, the copier must not
             # recreate it.
             arguments = (str(self._directory / DATA_NAME), json.dumps(self._round), str(fd))
-            run_in_child("defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
+            run_in_child(
+                "defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._cancellation.on_start
+            )
         self.sync()
         with self._open() as fd:  # now, so that the store is not cold after the swap
             drop_large_folios(fd, size_bytes := os.fstat(fd).st_size)
             for _ in prefetch(fd, size_bytes):
-                if self._cancelled:
+                if self._cancellation.is_cancelled:
                     break
 
     def steps(self) -> Generator[None, None, None]:
@@ -143,18 +139,9 @@ class Defragmentation:
         finally:
             os.close(fd)
 
-    def _on_start(self, child: subprocess.Popen[bytes]) -> None:
-        self._child = child
-        if self._cancelled:
-            child.kill()
-
     def cancel(self) -> None:
         """Interrupts `verify` or `run`, which then raises BackendError unless it has already finished."""
-        self._cancelled = True
-        if self._verification is not None:
-            self._verification.cancel()
-        if self._child is not None:
-            self._child.kill()
+        self._cancellation.cancel()
 
     @property
     def path(self) -> Path:

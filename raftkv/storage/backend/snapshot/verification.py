@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.integrity.check import check_store
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_meta
-from raftkv.storage.backend.snapshot.child_process import run_in_child
+from raftkv.storage.backend.snapshot.child_process import Cancellation, run_in_child
 
 SMALL_BYTES: Final = 4 << 20
 """Up to this size, verifying takes less time than starting a process."""
@@ -18,13 +17,12 @@ SMALL_BYTES: Final = 4 << 20
 class Verification:
     """The snapshot of `metas` must be at rest, or pinned until `run` returns."""
 
-    def __init__(self, fd: int, metas: MetaPages, path: Path) -> None:
+    def __init__(self, fd: int, metas: MetaPages, path: Path, cancellation: Cancellation | None = None) -> None:
         """`path`: for the message. Raises OSError."""
         self._file = os.fdopen(os.dup(fd), "rb", buffering=0)  # closed by the garbage collector if `run` never starts
         self._metas = metas
         self._path = path
-        self._child: subprocess.Popen[bytes] | None = None
-        self._cancelled = False
+        self._cancellation = cancellation or Cancellation()
         self.done_bytes = 0
         """How much a child has verified."""
 
@@ -45,20 +43,13 @@ class Verification:
                 check_snapshot,
                 *arguments,
                 pass_fds=(fd,),
-                on_start=self._on_start,
+                on_start=self._cancellation.on_start,
                 on_line=self._on_line,
             )
 
-    def _on_start(self, child: subprocess.Popen[bytes]) -> None:
-        self._child = child
-        if self._cancelled:
-            child.kill()
-
     def cancel(self) -> None:
         """From any thread. The outcome of `run` means nothing afterwards."""
-        self._cancelled = True
-        if self._child is not None:
-            self._child.kill()
+        self._cancellation.cancel()
 
 
 def check_snapshot(fd: str, meta_hex: str, path: str) -> None:

@@ -6,7 +6,6 @@ import dataclasses
 import errno
 import os
 import shutil
-import signal
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -19,9 +18,8 @@ from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import WireError
 from raftkv.server.bootstrap.data_dir import Booted, CorruptData, DirectoryLock, boot
 from raftkv.state.apply import Kind, encode_batch
-from raftkv.storage.backend import Backend, CorruptionError, Defragmentation, NoSpaceError
+from raftkv.storage.backend import Backend, BackendError, CorruptionError, Defragmentation, NoSpaceError
 from raftkv.storage.backend.schema import Meta
-from raftkv.storage.backend.snapshot.child_process import KilledBySignal
 from raftkv.storage.backend.space import map_size
 from raftkv.storage.wal import LogPosition, Wal, WalFullError, WalMissingError
 from tests.support.stopped_member import close
@@ -301,7 +299,7 @@ def test_store_is_not_defragmented_at_startup_below_threshold(tmp_path: Path, me
     "failure",
     [
         NoSpaceError("no space"),
-        KilledBySignal("defragmentation", signal.SIGKILL),  # there was too little memory
+        BackendError("the process for defragmentation was killed by signal 9"),  # there was too little memory
         OSError(errno.EAGAIN, "no more processes"),
     ],
     ids=lambda failure: type(failure).__name__,

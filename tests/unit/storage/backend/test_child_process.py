@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
-from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in_child
+from raftkv.storage.backend.snapshot.child_process import run_in_child
 from tests.unit.storage.backend import child_support
 
 
@@ -42,9 +42,8 @@ def test_out_of_memory_is_not_reported_as_corruption() -> None:
 
 
 def test_error_names_the_signal() -> None:
-    with pytest.raises(KilledBySignal, match=r"the process for a test was killed by signal 9 \(Killed\)") as raised:
+    with pytest.raises(BackendError, match=r"the process for a test was killed by signal 9 \(Killed\)"):
         run_in_child("a test", child_support.die)
-    assert raised.value.signal_number == signal.SIGKILL
 
 
 def test_child_exits_with_its_parent() -> None:

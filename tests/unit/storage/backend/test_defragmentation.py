@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.storage.backend import Backend, NoSpaceError, Tables
+from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.backend.snapshot import defragmentation
-from raftkv.storage.backend.snapshot.child_process import KilledBySignal
+from raftkv.storage.backend.snapshot.child_process import Cancellation
 from raftkv.system.sparse import allocated_bytes
 from tests.unit.storage.backend import child_support
 from tests.unit.storage.backend.support import Stores, content, fill
@@ -114,7 +114,7 @@ def test_killed_defragmentation_leaves_no_files(
     job = backend.begin_defragment()
     with monkeypatch.context() as patch:
         patch.setattr(defragmentation, "copy_tables", child_support.die)
-        with pytest.raises(KilledBySignal, match="defragmentation was killed by signal 9"):
+        with pytest.raises(BackendError, match="defragmentation was killed by signal 9"):
             job.run()
     backend.abandon_defragment(job)
     assert set(tmp_path.iterdir()) == names
@@ -131,12 +131,12 @@ def test_defragmentation_can_be_cancelled(
     monkeypatch.setattr(defragmentation, "copy_tables", child_support.wait)
     backend = stores.open(tmp_path)
     job = backend.begin_defragment()
-    on_start = type(job)._on_start
+    on_start = Cancellation.on_start
     if early:
         job.cancel()
     else:
-        monkeypatch.setattr(type(job), "_on_start", lambda self, child: (on_start(self, child), self.cancel()))
-    with pytest.raises(KilledBySignal):
+        monkeypatch.setattr(Cancellation, "on_start", lambda self, child: (on_start(self, child), job.cancel()))
+    with pytest.raises(BackendError, match="killed by signal"):
         job.run()
     backend.abandon_defragment(job)
 
