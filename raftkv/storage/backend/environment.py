@@ -27,6 +27,7 @@ from raftkv.storage.backend.errors import (
     OldFormatError,
     SchemaError,
 )
+from raftkv.storage.backend.files import if_disk_is_full
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, pack_digests, parse_header
 from raftkv.storage.backend.lmdb_file import DATA_NAME, empty_file
@@ -126,13 +127,9 @@ def start_file(fd: int, path: Path, page_size: int = NEW_PAGE_BYTES) -> None:
     """Makes an empty file a data file for `open_file`. LMDB would give it the kernel's page size, but keeps one that
     it finds. `path`: for messages. Raises NoSpaceError, OSError."""
     content = empty_file(page_size)
-    try:
+    with if_disk_is_full(f"{path}: the disk is full"):
         os.posix_fallocate(fd, 0, len(content))
         os.pwrite(fd, content, 0)
-    except OSError as error:
-        if error.errno in FULL_ERRNOS:
-            raise NoSpaceError(f"{path}: the disk is full") from error
-        raise
 
 
 class OpenTables:

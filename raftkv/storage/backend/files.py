@@ -1,10 +1,15 @@
-"""File helpers: complete writes, and closing or deleting without blocking."""
+"""File helpers: complete writes, a full disk, and closing or deleting without blocking."""
 
 from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.system.remedies import FULL_ERRNOS
 
 
 def write_all(fd: int, data: bytes) -> None:
@@ -12,6 +17,17 @@ def write_all(fd: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(fd, view) :]
+
+
+@contextmanager
+def if_disk_is_full(text: str) -> Iterator[None]:
+    """Raises NoSpaceError with this text in place of the OSError."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in FULL_ERRNOS:
+            raise NoSpaceError(text) from error
+        raise
 
 
 def open_without_atime(path: Path) -> int:

@@ -27,15 +27,14 @@ from raftkv.storage.backend.caching import drop_large_folios, prefetch
 from raftkv.storage.backend.durability.datadir import TMP_NAME
 from raftkv.storage.backend.durability.write_back import write_back
 from raftkv.storage.backend.environment import from_lmdb, open_db, open_file, start_file
-from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError
-from raftkv.storage.backend.files import remove_large
+from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError
+from raftkv.storage.backend.files import if_disk_is_full, remove_large
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME, DUPFIXED, DUPSORT, EMPTY, MetaPages, Tree, read_metas
 from raftkv.storage.backend.snapshot.changes import Pages
 from raftkv.storage.backend.snapshot.child_process import Cancellation, run_in_child
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.storage.backend.table import Record, Table
-from raftkv.system.remedies import FULL_ERRNOS
 
 COMMIT_BYTES: Final = 16 << 20
 """Bytes of entries in one transaction, which holds its pages in memory."""
@@ -253,10 +252,6 @@ class _Copier:
 
 def _allocate(fd: int, end_bytes: int, more_bytes: int) -> None:
     """Detects a full disk before LMDB does, which would report an I/O error if a write fits only in part."""
-    try:
+    size_bytes = end_bytes + more_bytes + _SLACK_BYTES
+    with if_disk_is_full(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)"):
         os.posix_fallocate(fd, end_bytes, more_bytes + _SLACK_BYTES)
-    except OSError as error:
-        if error.errno in FULL_ERRNOS:
-            size_bytes = end_bytes + more_bytes + _SLACK_BYTES
-            raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
-        raise

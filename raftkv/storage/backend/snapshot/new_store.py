@@ -15,12 +15,12 @@ from typing import Final
 import lmdb
 
 from raftkv.storage.backend.environment import NEW_PAGE_BYTES, create_tables, from_lmdb, open_file, start_file
-from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.files import if_disk_is_full
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.lmdb_file import read_metas
 from raftkv.storage.backend.snapshot.defragmentation import COMMIT_BYTES
 from raftkv.storage.backend.table import Table
-from raftkv.system.remedies import FULL_ERRNOS
 
 _ENTRY_BYTES: Final = 16
 """Approximate overhead of an entry, in addition to its key and value."""
@@ -64,14 +64,8 @@ class NewStore:
     def _reserve(self) -> None:
         """Before any write: LMDB reports an I/O error if the disk becomes full in the middle of a page."""
         info = self._env.info()
-        try:
+        with if_disk_is_full(f"{self.path.parent}: not enough disk space for the new store; free up space"):
             os.posix_fallocate(self._fd, 0, (info["last_pgno"] + 1) * self._env.stat()["psize"] + RESERVED_BYTES)
-        except OSError as error:
-            if error.errno in FULL_ERRNOS:
-                raise NoSpaceError(
-                    f"{self.path.parent}: not enough disk space for the new store; free up space"
-                ) from error
-            raise
 
     def append(self, table: Table, entries: Sequence[tuple[bytes, bytes]]) -> None:
         """Appends entries to the table. They must be in key order, and a few MiB at most."""
