@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
-from raftkv.config import load
-from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.storage.backend import Backend
 from raftkv.system.member_paths import MemberPaths
 from raftkv.tools.snapshot.ownership import keeping_owner
+from raftkv.tools.snapshot.save import stopped_member
 
 
 def defragment_offline(data_dir: Path, wal_dir: Path | None) -> tuple[int, int]:
@@ -18,19 +17,9 @@ def defragment_offline(data_dir: Path, wal_dir: Path | None) -> tuple[int, int]:
 
     Raises StartError if the member could not start either, BackendError, WalError, OSError.
     """
-    config = load([f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])], {})
-    reject_etcd_data(config.data_dir, config.wal_dir)
-    if not config.has_data():  # `boot` would create a new member
-        raise StartError(
-            f"there is no WAL in {config.wal_dir}, so there is no member to defragment",
-            "Check --data-dir, and --wal-dir if the member is started with one",
-        )
-    with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir):
-        booted = boot(config)
-        try:
-            return _defragment(booted.backend)
-        finally:
-            booted.close()
+    config = stopped_member(data_dir, wal_dir, "defragment")
+    with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir), closing(boot(config)) as booted:
+        return _defragment(booted.backend)
 
 
 def _defragment(backend: Backend) -> tuple[int, int]:

@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
@@ -43,7 +43,7 @@ _RESERVE_BYTES: Final = 1 << 20
 
 
 class EtcdSource:
-    """etcd's files, open. Close it, or use it in a `with`."""
+    """etcd's files, which the caller keeps open."""
 
     def __init__(
         self, database: EtcdDatabase, directory: EtcdDirectory | None = None, *, verifies: bool = False
@@ -52,12 +52,6 @@ class EtcdSource:
         self._verifies = verifies
         self._database = database
         self._directory = directory
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        (self._directory or self._database).close()
 
     def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> int:
         """Replaces the store in `store_dir`. Returns the number of entries that were only in the WAL.
@@ -68,12 +62,9 @@ class EtcdSource:
             hashed = convert(self._database, path, progress)
         claim_store(path, member_id)
         install(store_dir, path)
-        backend = Backend.open(store_dir)
-        try:
+        with closing(Backend.open(store_dir)) as backend:
             replayed = 0 if self._directory is None else _replay(self._directory, backend, progress)
             _forget_position(backend, None if replayed else hashed)
-        finally:
-            backend.close()
         return replayed
 
 
@@ -87,21 +78,21 @@ def is_of_etcd(path: Path) -> bool:
         return is_bbolt(file.read(2 * MAX_PAGE_BYTES))
 
 
-def open_etcd_source(path: Path, wal_dir: Path | None, *, skip_hash_check: bool) -> EtcdSource:
+@contextmanager
+def open_etcd_source(path: Path, wal_dir: Path | None, *, skip_hash_check: bool) -> Iterator[EtcdSource]:
     """Raises StartError, CorruptionError, LockedError, OSError."""
     if is_directory(path):
-        directory = EtcdDirectory(path, wal_dir)
-        return EtcdSource(directory.database, directory)
-    with ExitStack() as stack:
-        database = stack.enter_context(open_database(path))
+        with EtcdDirectory(path, wal_dir) as directory:
+            yield EtcdSource(directory.database, directory)
+        return
+    with open_database(path) as database:
         if not skip_hash_check and not ends_with_digest(path.stat().st_size):
             raise StartError(
                 f"{path} has no trailing checksum, so `snapshot save` did not write it, or it is incomplete",
                 "If it is the database of a stopped member, pass its data directory instead, so that its WAL is "
                 "replayed too; or add --skip-hash-check",
             )
-        stack.pop_all()
-    return EtcdSource(database, verifies=not skip_hash_check)
+        yield EtcdSource(database, verifies=not skip_hash_check)
 
 
 def open_database(path: Path) -> EtcdDatabase:

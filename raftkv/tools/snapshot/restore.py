@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -215,12 +215,9 @@ class _Directory:
             self._created.append(self._data_dir)
         self._create(self._member_dir)
         self._lock = DirectoryLock(self._member_dir)
-        backend = Backend.open(self.store_dir)
-        try:
+        with closing(Backend.open(self.store_dir)) as backend:  # closing makes it durable
             backend.tables.meta.put(backend.begin_write(), Meta.LOG_CREATED, b"\x01")
             backend.commit()
-        finally:
-            backend.close()  # durable
 
     def make_wal_dir(self) -> None:
         if exists(self._wal_dir):  # such as a mount point
@@ -292,8 +289,7 @@ def own_store(store_dir: Path, initial: InitialCluster, data_id: int, bump: int 
     """
     own_id = initial.member_id
     members = tuple(replace(each, data_id=data_id) if each.id == own_id else each for each in initial.members)
-    backend = Backend.open(store_dir)
-    try:
+    with closing(Backend.open(store_dir)) as backend:
         store = Store(backend.tables)
         store.load(backend.read())
         _check_bump(store, bump or 0)
@@ -305,8 +301,6 @@ def own_store(store_dir: Path, initial: InitialCluster, data_id: int, bump: int 
         _replace_members(txn, backend, initial._replace(members=members), store.current_revision)
         write_due(txn, backend.tables, GENESIS.index if bump is None else None)
         backend.commit()
-    finally:
-        backend.close()
     forget_commits(store_dir)
     return store.current_revision, store.compacted_revision
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import load
+from raftkv.config import Config, load
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
@@ -42,7 +42,7 @@ from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_da
 from raftkv.tools.snapshot.ownership import keeping_owner
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.state.mvcc.hashkv import HashResult
@@ -84,14 +84,7 @@ def save_offline(
     `path` may be a file descriptor. Raises StartError if the member could not start either, CorruptionError,
     OSError.
     """
-    flags = [f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])]
-    config = load(flags, {})
-    reject_etcd_data(config.data_dir, config.wal_dir)
-    if not config.has_data():  # `boot` would create a new member
-        raise StartError(
-            f"there is no WAL in {config.wal_dir}, so there is no member to take a snapshot of",
-            "Check --data-dir, and --wal-dir if the member is started with one",
-        )
+    config = stopped_member(data_dir, wal_dir, "take a snapshot of")
     _reject_if_unrepaired(config.data_dir)
     # A copy is not encrypted, and the member's own disk may be full.
     place = path.parent if isinstance(path, Path) and not recipients else Path(gettempdir())
@@ -105,6 +98,18 @@ def save_offline(
             dropped_quotas = len(store.all_quotas) if format_ == ETCD_FORMAT else 0
         last_term = 0 if is_sole_voter else booted.storage.term(last)
         return SavedOffline(size_bytes, last, last - first, last_term, dropped_quotas)
+
+
+def stopped_member(data_dir: Path, wal_dir: Path | None, purpose: str) -> Config:
+    """The settings for `boot`. Raises StartError if that would create a new member."""
+    config = load([f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])], {})
+    reject_etcd_data(config.data_dir, config.wal_dir)
+    if not config.has_data():
+        raise StartError(
+            f"there is no WAL in {config.wal_dir}, so there is no member to {purpose}",
+            "Check --data-dir, and --wal-dir if the member is started with one",
+        )
+    return config
 
 
 def _reject_if_unrepaired(data_dir: Path) -> None:
@@ -131,7 +136,7 @@ def _whole_store(booted: Booted, place: Path, progress: Progress | None) -> Iter
             scratch = stack.enter_context(scratch_directory("save", place))
             with closing(booted.backend.begin_snapshot()) as reader, (scratch / "copy").open("wb") as copy:
                 reader.verification().run()
-                _copy(reader, copy.write, progress)
+                reader.write_to(copy.write, progress)
             install(scratch / "store", scratch / "copy")
             backend = stack.enter_context(closing(Backend.open(scratch / "store", quota_bytes=None)))
             store = Store(backend.tables)
@@ -164,21 +169,12 @@ def save_store(
         if format_ == ETCD_FORMAT:
             _convert(reader, writer, progress)
         else:
-            _copy(reader, writer.write, progress)
+            reader.write_to(writer.write, progress)
             writer.write_digest()
         return writer.finish()
     finally:
         reader.close()
         writer.discard()
-
-
-def _copy(reader: SnapshotReader, write: Callable[[bytes], object], progress: Progress | None) -> None:
-    offset = 0
-    while chunk := reader.read(offset, CHUNK_BYTES):
-        write(chunk)
-        offset += len(chunk)
-        if progress is not None:
-            progress(offset, reader.size_bytes)
 
 
 def _convert(reader: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:

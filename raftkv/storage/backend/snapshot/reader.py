@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.errors import BackendError
-from raftkv.storage.backend.files import close_in_thread, write_all
+from raftkv.storage.backend.files import close_in_thread
+from raftkv.storage.backend.integrity.check import Progress
 from raftkv.storage.backend.lmdb_file import MetaPages
 from raftkv.storage.backend.pins import ReadPin
 from raftkv.storage.backend.snapshot.verification import Verification
@@ -55,12 +57,14 @@ class SnapshotReader:
         """The descriptor of the data file, for a child process that reads it concurrently (live_store.py)."""
         return self._fd
 
-    def write_to(self, fd: int) -> None:
-        """Runs in a worker thread. Writes the whole snapshot to `fd` (not synced). Raises OSError."""
+    def write_to(self, write: Callable[[bytes], object], progress: Progress | None = None) -> None:
+        """Passes the whole snapshot to `write`, in chunks. Blocks. Raises OSError."""
         offset = 0
         while chunk := self.read(offset, CHUNK_BYTES):
-            write_all(fd, chunk)
+            write(chunk)
             offset += len(chunk)
+            if progress is not None:
+                progress(offset, self.size_bytes)
 
     def close(self) -> None:
         """Releases the pin. Call it on the event loop, after the last read has returned."""

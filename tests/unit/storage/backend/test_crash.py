@@ -153,7 +153,7 @@ def test_install_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores) -
     fill(source, NEW)
     copy = source.begin_snapshot()
     with (tmp_path / "received").open("wb") as out:
-        copy.write_to(out.fileno())
+        copy.write_to(out.write)
     copy.close()
 
     step, seen = 0, set()

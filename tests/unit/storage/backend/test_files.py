@@ -81,7 +81,7 @@ def test_installed_and_defragmented_files_are_small(tmp_path: Path) -> None:
     source = Backend.open(tmp_path / "a")
     copy = source.begin_snapshot()
     with (tmp_path / "copy").open("wb") as file:
-        copy.write_to(file.fileno())
+        copy.write_to(file.write)
     copy.close()
     job = source.begin_defragment()
     job.run()

@@ -54,7 +54,7 @@ def test_pins_and_snapshots_see_the_state_before_it(backend: Backend, stores: St
     pin.close()
     path = tmp_path / "copy"
     with path.open("wb") as file:
-        copy.write_to(file.fileno())
+        copy.write_to(file.write)
     copy.close()
     with SavedStore(path) as saved:
         assert dict(saved.tables.current.items(saved.txn)) == BEFORE
