@@ -30,7 +30,8 @@ FORMAT_1, FORMAT_2 = HERE / "full-1-fa5b51d.tar.xz", HERE / "full-2-bf8b88c4.tar
 """Their members were killed, so the WAL is ahead of the checkpoint."""
 _IMPORTS = (
     "import os, threading; from raftkv.storage.upgrade import conversion; "
-    "from raftkv.storage.backend.durability import datadir; conversion.PROGRESS_S = 0"
+    "from raftkv.storage.backend.durability import datadir; "
+    "from raftkv.observability import progress_log; progress_log.INTERVAL_S = 0"
 )
 _KILL = "lambda *_: os.kill(os.getpid(), 9)"
 
@@ -60,7 +61,7 @@ def test_interrupted_conversion_loses_nothing(tmp_path: Path) -> None:
         member.program = _patched(RAFTKV, f"{_IMPORTS}; conversion.install = lambda *_: threading.Event().wait()")
         member.spawn()
         member.wait_logged("finished converting store")
-        assert "store conversion in progress" in member.log_text()
+        assert "converting store: copying" in member.log_text()
         urlopen(f"{member.client_url}/livez", timeout=PATIENCE_S).close()
         with pytest.raises(HTTPError) as unhealthy:
             urlopen(f"{member.client_url}/health", timeout=PATIENCE_S)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.display import units
+from raftkv.observability.progress_log import ProgressLog
 from raftkv.storage.backend import SCHEMA_VERSION, BackendError, CorruptionError, NoSpaceError, Tables, install
 from raftkv.storage.backend.checksums import EVENT_TRAILER_BYTES, Mismatch
 from raftkv.storage.backend.durability.datadir import TMP_NAME, remove_leftovers
@@ -32,7 +33,6 @@ from raftkv.storage.backend.table import Record
 
 _log = logging.getLogger(__name__)
 
-PROGRESS_S: Final = 5.0
 _BATCH_BYTES: Final = 1 << 20
 _MAX_TIMES: Final = 4
 """Upper bound on the size of the new store, as a multiple of the old one. It costs only address space."""
@@ -83,7 +83,7 @@ def _convert(source: Path, metas: MetaPages, copy: Path) -> None:
     with source.open("rb") as file:
         fd = file.fileno()
         # First, because the copy would hide what a corrupt page has lost.
-        records = check_store(fd, metas, source, _Progress("verifying the old store")).records
+        records = check_store(fd, metas, source, ProgressLog(_log, "converting store: verifying the old one")).records
         try:
             _write_copy(PageWalk(fd, metas.newest), metas, copy)
         except Mismatch as mismatch:
@@ -97,7 +97,7 @@ def _convert(source: Path, metas: MetaPages, copy: Path) -> None:
                 f"in {copy.parent}, which has {free}. The old store is unchanged. Free up space there, and try again"
             ) from None
     try:
-        size_bytes = check_file(copy, _Progress("verifying the new store")).size_bytes
+        size_bytes = check_file(copy, ProgressLog(_log, "converting store: verifying the new one")).size_bytes
     except BaseException as failure:
         copy.unlink()
         if isinstance(failure, CorruptionError):  # which would start a repair of the intact store
@@ -111,7 +111,7 @@ def _convert(source: Path, metas: MetaPages, copy: Path) -> None:
 
 
 def _write_copy(walk: PageWalk, metas: MetaPages, copy: Path) -> None:
-    trees, progress = walk.tables(metas.main_tree), _Progress("copying")
+    trees, progress = walk.tables(metas.main_tree), ProgressLog(_log, "converting store: copying")
     if unknown := trees.keys() - {name.encode() for name in Tables._fields}:
         raise BackendError(f"the store has the unknown table {min(unknown)!r}")
     # With another page size, the same values could take almost twice the space.
@@ -145,17 +145,3 @@ def _batches(records: Iterator[Record]) -> Iterator[list[Record]]:
             yield batch
             batch, size_bytes = [], 0
     yield batch
-
-
-class _Progress:
-    """Logs how far a step is, every PROGRESS_S."""
-
-    def __init__(self, step: str) -> None:
-        self._step = step
-        self._logged_s = time.monotonic()
-
-    def __call__(self, done_bytes: int, size_bytes: int) -> None:
-        if (now_s := time.monotonic()) - self._logged_s >= PROGRESS_S:
-            self._logged_s = now_s
-            fields = {"step": self._step, "percent": 100 * done_bytes // size_bytes}
-            _log.info("store conversion in progress", extra={"kv": fields})

@@ -18,12 +18,12 @@ import fcntl
 import logging
 import os
 import shutil
-import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from raftkv.errors import StartError
+from raftkv.observability.progress_log import ProgressLog
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.bootstrap.etcd_data import STAGING, is_conversion_committed
 from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster
@@ -62,7 +62,6 @@ GUARD: Final = ".touch"
 """etcd tests whether it may write to member/snap by creating a file of this name, so a directory stops it there. It
 would also fail on raftkv's WAL, but only after it has created an empty database."""
 _ETCD_SUFFIXES: Final = (".wal", ".snap", ".snap.db", ".broken")
-_PROGRESS_INTERVAL_S: Final = 5.0
 _UNCHANGED: Final = "etcd's data is unchanged"
 
 
@@ -170,7 +169,9 @@ def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
         # First, because not every file system has hard links.
         os.link(config.data_dir / DATABASE, new_store / KEPT / DATABASE.name)
         sync_directory(new_store / KEPT)
-        EtcdSource(directory.database, directory).fill(new_store, initial.member_id, _ProgressLog())
+        # It counts to 100 percent for the database, and once more for the entries that are only in the WAL.
+        progress = ProgressLog(_log, "conversion in progress")
+        EtcdSource(directory.database, directory).fill(new_store, initial.member_id, progress)
         ids = Ids.new(initial)
         own_store(new_store, initial, ids.data_id, bump=0)
         Wal.create(new_wal, ids.encode(), base=GENESIS).close()
@@ -234,15 +235,3 @@ def _move(paths: Iterable[Path], source: Path, target: Path) -> None:
         os.rename(path, target / path.name)
     sync_directory(target)
     sync_directory(source)
-
-
-class _ProgressLog:
-    """Counts to 100 percent for the database, and once more for the entries that are only in the WAL."""
-
-    def __init__(self) -> None:
-        self._logged_at = time.monotonic()
-
-    def __call__(self, done_bytes: int, total_bytes: int) -> None:
-        if (now := time.monotonic()) - self._logged_at >= _PROGRESS_INTERVAL_S:
-            self._logged_at = now
-            _log.info("conversion in progress", extra={"kv": {"percent": 100 * done_bytes // total_bytes}})
