@@ -63,7 +63,6 @@ from raftkv.server.integrity.lost_votes import record_lost_vote
 from raftkv.server.integrity.start_verification import StartVerification
 from raftkv.server.lifecycle import Lifecycle, wait_running
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
-from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_space import DiskSpace, DiskState
@@ -79,6 +78,7 @@ from raftkv.server.maintenance.quota import Allowance, Quota
 from raftkv.server.maintenance.quota_keeper import QuotaKeeper
 from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
+from raftkv.server.maintenance.store_checkpoints import Checkpoints
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
 from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.history import read_history

@@ -15,7 +15,7 @@ from raftkv.api import write_window
 from raftkv.client._io import dial
 from raftkv.server.cluster import leader_priority
 from raftkv.server.consensus import apply_queue
-from raftkv.server.maintenance import checkpoints, disk_stall, free_memory, scrubber, watch_catchup
+from raftkv.server.maintenance import disk_stall, free_memory, scrubber, store_checkpoints, watch_catchup
 from raftkv.server.transport import link
 from raftkv.state.apply import prefix_quotas
 from raftkv.state.membership import checks
@@ -85,8 +85,8 @@ def small_limits(*, is_ordinary: bool, has_long_transactions: bool) -> AbstractC
             (reservation, "MEASURE_PAGES", 1 if has_long_transactions else reservation.MEASURE_PAGES),
             (base, "THINK_S", (0.05, 0.3)),
             (watch, "PROGRESS_EVERY_S", 0.2),
-            (checkpoints, "INTERVAL_S", 1.0),
-            (checkpoints, "MAX_INTERVAL_S", 3.0),
+            (store_checkpoints, "INTERVAL_S", 1.0),
+            (store_checkpoints, "MAX_INTERVAL_S", 3.0),
             (caching, "SMALL_BYTES", 1 << 60),  # a run must not depend on the real page cache
             (disk_stall, "REQUEST_TIMEOUTS", 0.3),
             (leader_priority, "STABLE_ELECTION_TIMEOUTS", 1),

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import AsyncClient
-from raftkv.state.lease.checkpoints import LONG_STEP_S, MAX_INTERVAL_S
+from raftkv.state.lease.lease_checkpoint_schedule import LONG_STEP_S, MAX_INTERVAL_S
 from tests.sim import simulation
 from tests.sim.faults import Nemesis
 from tests.sim.machine import Machine

@@ -13,8 +13,8 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from raftkv.state.lease.checkpoints import CheckpointSchedule
 from raftkv.state.lease.deadlines import DeadlineHeap, Lease
+from raftkv.state.lease.lease_checkpoint_schedule import CheckpointSchedule
 
 REVOKE_RATE: Final = 1000
 """After a change of leader, at most this many leases expire per second. The others get more time."""

@@ -16,7 +16,6 @@ from heapq import merge
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from raftkv.state.lease.checkpoints import CheckpointSchedule
 from raftkv.state.lease.deadlines import Lease
 from raftkv.state.lease.errors import (
     LeaseExists,
@@ -26,6 +25,7 @@ from raftkv.state.lease.errors import (
     NotPrimaryLessor,
 )
 from raftkv.state.lease.expiry import ExpiryClock
+from raftkv.state.lease.lease_checkpoint_schedule import CheckpointSchedule
 from raftkv.state.lease.ttl import MAX_TTL_S
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn

@@ -16,9 +16,9 @@ Read in this order:
 from __future__ import annotations
 
 from raftkv.storage.backend.backend import Backend
-from raftkv.storage.backend.durability.checkpoints import Checkpoint
 from raftkv.storage.backend.durability.datadir import install
 from raftkv.storage.backend.durability.recovery import Recovered
+from raftkv.storage.backend.durability.store_checkpoint import Checkpoint
 from raftkv.storage.backend.errors import (
     BackendError,
     CorruptionError,

@@ -29,8 +29,8 @@ from raftkv.observability.histogram import Histogram
 from raftkv.storage.backend import caching, environment
 from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.durability.checkpoint_file import CheckpointRecord, read_boot_id, write_checkpoint
-from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
 from raftkv.storage.backend.durability.recovery import Recovered, recover
+from raftkv.storage.backend.durability.store_checkpoint import Checkpoint, Durability
 from raftkv.storage.backend.errors import (
     REBUILD,
     BackendError,

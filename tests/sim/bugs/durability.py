@@ -16,7 +16,7 @@ from raftkv.state.apply.applier import Applier
 from raftkv.state.mvcc.compaction import Compaction
 from raftkv.state.mvcc.userkeys import delete_record, get_record
 from raftkv.storage.backend.durability import checkpoint_file, datadir
-from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
+from raftkv.storage.backend.durability.store_checkpoint import Checkpoint, Durability
 from raftkv.storage.backend.lmdb_file import EMPTY, Tree
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.snapshot.changes import Change, Pages

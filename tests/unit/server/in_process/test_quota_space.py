@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.api.http.member_page import describe
 from raftkv.pb import rpc_pb2
-from raftkv.server.maintenance import checkpoints, disk_space, quota, quota_keeper, space_watch
+from raftkv.server.maintenance import disk_space, quota, quota_keeper, space_watch, store_checkpoints
 from raftkv.server.maintenance.disk_space import AHEAD_BYTES, DiskState
 from raftkv.server.maintenance.quota_keeper import WRITES_DISK_BYTES
 from raftkv.state.apply import NOSPACE, Kind
@@ -357,7 +357,7 @@ async def test_compaction_leaves_the_disk_space_that_a_defragmentation_needs(mak
     for module in (quota, disk_space):
         monkeypatch.setattr(module, "AHEAD_BYTES", 1 << 20)  # scaled down like the quota
     for name in ("INTERVAL_S", "MAX_INTERVAL_S", "APPLIED_S"):
-        monkeypatch.setattr(checkpoints, name, 600)
+        monkeypatch.setattr(store_checkpoints, name, 600)
     store = Store((await make_cluster(f"--quota-backend-bytes={20 << 20}", size=1).start()).members[0])
     node = store.node
     for number in range(100):  # each page has a key that stays, and one that is deleted
@@ -436,7 +436,7 @@ async def test_a_copy_that_fails_ends_in_nospace_and_is_tried_again(store, monke
 
 async def test_every_member_reports_what_a_compaction_has_freed(make_cluster, monkeypatch):
     for name in ("INTERVAL_S", "MAX_INTERVAL_S", "APPLIED_S"):
-        monkeypatch.setattr(checkpoints, name, 600)
+        monkeypatch.setattr(store_checkpoints, name, 600)
     cluster = await make_cluster().start()
     for number in range(20):
         revision = await cluster.members[0].put(b"key", Random(number).randbytes(50_000))

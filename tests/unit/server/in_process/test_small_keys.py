@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.server.maintenance import checkpoints
+from raftkv.server.maintenance import store_checkpoints
 from raftkv.state.apply import Kind
 from raftkv.storage.backend.space import reservation
 from tests.support.async_waiting import until
@@ -21,7 +21,7 @@ SEGMENT_BYTES = 32 << 10
 @pytest.fixture(autouse=True)
 def no_checkpoint_by_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("INTERVAL_S", "MAX_INTERVAL_S", "APPLIED_S"):
-        monkeypatch.setattr(checkpoints, name, 600)
+        monkeypatch.setattr(store_checkpoints, name, 600)
 
 
 async def write(member: InProcessMember, numbers: Iterable[int], value: bytes = b"") -> None:
@@ -41,7 +41,7 @@ async def test_a_checkpoint_waits_only_if_it_rewrites_much(
         await write(member, range(0, 100 * stride, stride))
         node.backend.make_durable()
     node.checkpoints.log_bytes = 0
-    monkeypatch.setattr(checkpoints, "SEGMENT_BYTES", SEGMENT_BYTES)
+    monkeypatch.setattr(store_checkpoints, "SEGMENT_BYTES", SEGMENT_BYTES)
 
     async def is_due_after(size_bytes: float) -> bool:
         node.checkpoints.pause()
@@ -54,7 +54,7 @@ async def test_a_checkpoint_waits_only_if_it_rewrites_much(
         return node.checkpoints.durations.count > before
 
     assert await is_due_after(SEGMENT_BYTES) != waits
-    assert await is_due_after(checkpoints.MAX_SEGMENTS * SEGMENT_BYTES)
+    assert await is_due_after(store_checkpoints.MAX_SEGMENTS * SEGMENT_BYTES)
 
 
 async def test_updates_that_stay_within_the_index_are_not_committed(

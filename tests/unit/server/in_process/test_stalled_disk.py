@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.api.errors import DISK_STALLED
 from raftkv.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
-from raftkv.server.maintenance import checkpoints, disk_stall
+from raftkv.server.maintenance import disk_stall, store_checkpoints
 from raftkv.state.apply import Kind
 from raftkv.storage.backend import Checkpoint
 from raftkv.storage.wal import Wal
@@ -148,7 +148,7 @@ async def test_stuck_checkpoint_counts_once_entries_wait_for_it(
     ticks: list[float] = []
     with hanging(member, Checkpoint):
         await member.put(b"k")
-        monkeypatch.setattr(checkpoints, "INTERVAL_S", 0.0)
+        monkeypatch.setattr(store_checkpoints, "INTERVAL_S", 0.0)
         await until(lambda: node.checkpoints.in_flight() is not None and node.log_writer.in_flight() is None)
         node.on_tick(ticks.append)
         await until(lambda: len(ticks) > 10)

@@ -12,8 +12,8 @@ import pytest
 
 from raftkv.storage.backend import Backend, BackendError, CorruptionError, Meta, install
 from raftkv.storage.backend.durability import checkpoint_file as checkpoint_module
-from raftkv.storage.backend.durability import checkpoints as durability_module
 from raftkv.storage.backend.durability import datadir as datadir_module
+from raftkv.storage.backend.durability import store_checkpoint as durability_module
 from raftkv.storage.backend.durability.checkpoint_file import (
     CHECKPOINT_NAME,
     read_checkpoint,

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.observability.histogram import Histogram
-from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, MAX_INTERVAL_S, MAX_SEGMENTS, Checkpoints
+from raftkv.server.maintenance.store_checkpoints import APPLIED_S, INTERVAL_S, MAX_INTERVAL_S, MAX_SEGMENTS, Checkpoints
 from raftkv.storage.wal import SEGMENT_BYTES
 from tests.support.patience import PATIENCE_S
 
