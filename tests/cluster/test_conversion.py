@@ -12,6 +12,8 @@ from urllib.request import urlopen
 
 import pytest
 
+from raftkv.storage.backend.integrity.check import next_store
+from raftkv.storage.backend.integrity.pages import PageWalk
 from raftkv.storage.upgrade import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from tests.e2e.releases.support import HERE, NAME, member_on
@@ -126,6 +128,26 @@ def test_tools_that_read_an_old_store_leave_it_as_it_is(tmp_path: Path, releases
         assert not differences(expected, dump_state(member.client))
 
 
+def test_corrupt_old_store_is_not_converted_and_can_be_salvaged(tmp_path: Path) -> None:
+    expected, member = unpack(FORMAT_2, tmp_path / "old"), Member(RAFTKV, tmp_path / "old", NAME)
+    path, metas = next_store(MemberPaths(member.data_dir).store)
+    with path.open("r+b") as file:  # only an index, so nothing is lost
+        root = PageWalk(file.fileno(), metas.newest).tables(metas.main_tree)[b"history"].root
+        os.pwrite(file.fileno(), bytes(metas.newest.page_size), root * metas.newest.page_size)
+    before = _store_files(member.data_dir)
+    try:
+        member.spawn()
+        assert member.wait_exit() == 1
+        assert "raftkv salvage" in member.log_text()
+    finally:
+        member.end()
+    _run(RAFTKV, "salvage", member.data_dir, f"--data-dir={tmp_path / 'data'}", f"--name={NAME}", "--bump-revision=0")
+    assert _store_files(member.data_dir) == before
+    del expected["members"]
+    with member_on(tmp_path) as member:
+        assert not differences(expected, dump_state(member.client))
+
+
 def test_snapshot_from_a_leader_that_has_not_converted_its_store(
     new_cluster: Callable[..., Cluster], releases: Releases, tmp_path: Path
 ) -> None:
@@ -140,22 +162,22 @@ def test_snapshot_from_a_leader_that_has_not_converted_its_store(
     cluster.start()
     for alarm in leader.client.alarms():
         leader.client.disarm(*alarm)
-    joiner = cluster.add("joiner", leader, learner=True)[0]
+    joiner = cluster.add("joiner", leader)[0]
     joiner.program = RAFTKV
     cluster.restart(joiner)
     joiner.wait_logged("finished converting store")
 
-    def check_agreement(member: Member) -> None:
+    def check_agreement() -> None:
         leader.client.put(b"after")
         cluster.wait_same_hash()
-        wait_until("the content is compared", lambda: member.metric("raftkv_content_hash_checks_total"))
-        assert member.metric("raftkv_content_hash_differences_total") == 0
+        wait_until("the content is compared", lambda: leader.metric("raftkv_content_hash_checks_total"))
+        assert leader.metric("raftkv_content_hash_differences_total") == 0
         assert not leader.client.alarms()
 
     assert leader.metric("raftkv_store_format") == 2
-    check_agreement(leader)
-    leader.kill9()
+    check_agreement()
+    assert leader.terminate() == 0
     leader.program = RAFTKV
     cluster.restart(leader)
     leader.wait_logged("finished converting store")
-    check_agreement(leader)
+    check_agreement()
