@@ -1,4 +1,4 @@
-"""A store written by the first release. Clusters that start from it convert it while clients write."""
+"""A store written by the first release. Clusters are restored from it, which converts it."""
 
 from __future__ import annotations
 
