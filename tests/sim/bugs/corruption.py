@@ -80,8 +80,8 @@ def digest_not_verified() -> Iterator[Replacement]:
     symptom="has corrupt data although its disk has corrupted nothing",
 )
 def snapshot_not_verified() -> Iterator[Replacement]:
-    check = ReceivedSnapshot._check
-    yield ReceivedSnapshot, "_check", lambda received, expect, _is_verified: check(received, expect, True)
+    check = ReceivedSnapshot._verify
+    yield ReceivedSnapshot, "_verify", lambda received, _is_verified: check(received, True)
 
 
 @bug("a member whose WAL was repaired may vote again in its term", corruption="stopped: WAL", symptom="forgot its vote")

@@ -39,7 +39,7 @@ class FakeReceived:
         self.term = 0
         self.lineage = NO_LINEAGE
 
-    def finish(self, expect: Any) -> None:
+    def finish(self, expect: Any, _convert: Any) -> None:
         assert self._scene.may_finish.wait(PATIENCE_S)
         if self._scene.finish_error is not None:
             raise self._scene.finish_error

@@ -228,11 +228,11 @@ async def test_store_is_replaced_and_the_vote_stays(three: Three, fault: str) ->
 async def test_next_peer_is_tried_after_a_corrupt_snapshot(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     finish, rejected = ReceivedSnapshot.finish, []
 
-    def reject_first(received: ReceivedSnapshot, expected: Any) -> None:
+    def reject_first(received: ReceivedSnapshot, *arguments: Any) -> None:
         if not rejected:
             rejected.append(received)
             raise CorruptionError(Path("snapshot"), "a record is changed", "fetch it again")
-        finish(received, expected)
+        finish(received, *arguments)
 
     monkeypatch.setattr(ReceivedSnapshot, "finish", reject_first)
     _rot_value(three)
@@ -407,8 +407,8 @@ async def test_wal_is_not_replaced_if_the_others_are_no_quorum(three: Three) -> 
 async def test_a_member_that_the_snapshot_adds_must_respond_too(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     finish = ReceivedSnapshot.finish
 
-    def add_member(received: ReceivedSnapshot, expected: Any) -> None:
-        finish(received, expected)
+    def add_member(received: ReceivedSnapshot, *arguments: Any) -> None:
+        finish(received, *arguments)
         for peer in three.peers:
             peer.also_knows = [peer_pb2.MemberRecord(ID=9, peerURLs=[three.urls["absent"]])]
 
@@ -420,8 +420,8 @@ async def test_a_member_that_the_snapshot_adds_must_respond_too(three: Three, mo
 async def test_no_other_member_vouches_for_the_sender_of_a_snapshot(three: Three, monkeypatch) -> None:
     finish = ReceivedSnapshot.finish
 
-    def swap_addresses(received: ReceivedSnapshot, expected: Any) -> None:
-        finish(received, expected)
+    def swap_addresses(received: ReceivedSnapshot, *arguments: Any) -> None:
+        finish(received, *arguments)
         three.leader.identity, three.follower.identity = three.follower.identity, three.leader.identity
 
     monkeypatch.setattr(ReceivedSnapshot, "finish", swap_addresses)
