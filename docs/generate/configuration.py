@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.config.kinds import LIST
-from raftkv.config.settings import Group, Setting
-from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.config.settings import Setting
+from raftkv.config.tables import FEATURE_GATES, SECTIONS, SETTINGS
 
 _INTRODUCTION: Final = """\
 # Configuration
@@ -98,9 +98,9 @@ These are accepted, so that existing configurations work. `raftkv serve --help` 
 
 def render() -> str:
     parts = [_INTRODUCTION]
-    for group in Group:
-        rows = "".join(_row(each) for each in SETTINGS.values() if each.group is group and not each.no_effect)
-        parts.append(f"## {group.value}\n\n{_COLUMNS}{rows}")
+    for heading, settings in SECTIONS.items():
+        rows = "".join(_row(each) for each in settings if not each.no_effect)
+        parts.append(f"## {heading}\n\n{_COLUMNS}{rows}")
     parts.append(_WITHOUT_EFFECT + "".join(_rows_without_effect()))
     parts.append(_GATES + "".join(_gate_rows()))
     return "\n".join(parts)

@@ -6,28 +6,11 @@ defaults and aliases are those of etcd. `inputs` and `yamlfile` read the values;
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import Enum
 from typing import Any, Final
 
 from raftkv.config.kinds import Kind
-
-
-class Group(Enum):
-    """Headings in the help, in this order."""
-
-    MEMBER = "Member"
-    LISTEN = "Addresses"
-    REQUESTS = "Requests and connections"
-    CLUSTER = "Clustering"
-    DISCOVERY = "Discovery"
-    COMPACTION = "Compaction and checks"
-    SECURITY = "Security"
-    AUTH = "Authentication"
-    LOGGING = "Logging"
-    MONITORING = "Monitoring"
-    UNSAFE = "Unsafe"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +22,6 @@ class Setting:
     kind: Kind
     default: str
     """As it is written on the command line."""
-    group: Group
     help: str
     """What it does, in full sentences, for readers who know neither etcd nor raftkv."""
     default_note: str = ""
@@ -115,15 +97,6 @@ class FeatureGate:
     """The deprecated flag of etcd 3.5 that sets it."""
     no_effect: str = ""
     """Why the gate has no effect; empty if it has one."""
-
-
-def index_by_name(tables: Iterable[Iterable[Setting]]) -> Mapping[str, Setting]:
-    index: dict[str, Setting] = {}
-    for table in tables:
-        for setting in table:
-            assert setting.name not in index, setting.name
-            index[setting.name] = setting
-    return index
 
 
 MIB: Final = 1024 * 1024

@@ -21,8 +21,8 @@ from raftkv.config.nearest import nearest
 from raftkv.config.numbers import parse_int
 from raftkv.config.problems import Problems
 from raftkv.config.protection import PROTECTIVE
-from raftkv.config.settings import Group
 from raftkv.config.tables.retired import RETIRED
+from raftkv.config.tables.security import AUTH, SECURITY
 from raftkv.config.tidy import tidy
 from raftkv.config.yamltext import NULL, compose
 from raftkv.errors import ConfigError
@@ -127,7 +127,7 @@ def _is_safe_to_ignore(key_path: str, meant: str) -> bool:
     if is_unindented or "password" in key_path.lower():
         return False
     setting = YAML_PATHS[meant].setting if meant in YAML_PATHS else None
-    return setting is None or not (setting.name in PROTECTIVE or setting.group in (Group.SECURITY, Group.AUTH))
+    return setting is None or not (setting.name in PROTECTIVE or setting in (*SECURITY, *AUTH))
 
 
 def _read_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:

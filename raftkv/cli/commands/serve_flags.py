@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.framework.flags import SWITCH, TEXT, Flag
-from raftkv.config.settings import FeatureGate, Group, Setting
-from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.config.settings import FeatureGate, Setting
+from raftkv.config.tables import FEATURE_GATES, SECTIONS
 
 _METAVARS: Final = {"urls": "URL,...", "list": "TEXT,...", "string": "TEXT", "int": "N", "duration": "TIME"}
 _ACTIONS: Final = (
@@ -21,9 +21,7 @@ _ACTIONS: Final = (
 
 
 def flag_sections() -> dict[str, tuple[Flag, ...]]:
-    settings = {
-        group.value: tuple(_flag(setting) for setting in SETTINGS.values() if setting.group is group) for group in Group
-    }
+    settings = {heading: tuple(map(_flag, rows)) for heading, rows in SECTIONS.items()}
     return {"Actions": _ACTIONS, **settings, "Feature gates": tuple(map(_gate, FEATURE_GATES.values()))}
 
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from raftkv.config.kinds import BOOL, BYTES, COMMAS, DURATION, INT, MILLISECONDS, STRING, URLS
-from raftkv.config.settings import MAX_RATE_LIMIT, Group, Setting
+from raftkv.config.settings import MAX_RATE_LIMIT, Setting
 
 _UINT32_MAX: Final = 2**32 - 1
 _COMMITS: Final = "the database is committed before each checkpoint and long read"
@@ -13,17 +13,13 @@ MEMBER: Final = (
         "config-file",
         STRING,
         "",
-        Group.MEMBER,
         "YAML file with all settings. All other flags and environment variables are then ignored.",
     ),
-    Setting(
-        "name", STRING, "default", Group.MEMBER, "Name of this member, unique in the cluster.", directory="{}.etcd"
-    ),
+    Setting("name", STRING, "default", "Name of this member, unique in the cluster.", directory="{}.etcd"),
     Setting(
         "data-dir",
         STRING,
         "",
-        Group.MEMBER,
         "Directory for all data of this member. Created with mode 0700 if it is missing.",
         default_note="<name>.etcd",
         directory="{}",
@@ -32,7 +28,6 @@ MEMBER: Final = (
         "wal-dir",
         STRING,
         "",
-        Group.MEMBER,
         "Directory for the write-ahead log (WAL). Set it to put the WAL on a dedicated disk.",
         default_note="<data-dir>/member/wal",
         directory="{}",
@@ -41,7 +36,6 @@ MEMBER: Final = (
         "convert-etcd-data",
         BOOL,
         "false",
-        Group.MEMBER,
         "Convert the data directory of a single-node etcd in place at startup. etcd's files are moved aside and "
         "kept. Enabled by default if the executable is named etcd. raftkv only.",
     ),
@@ -49,7 +43,6 @@ MEMBER: Final = (
         "snapshot-count",
         INT,
         "10000",
-        Group.MEMBER,
         "Number of applied entries after which the Raft log in memory is truncated.",
         minimum=0,
         no_effect="every database checkpoint truncates the Raft log",
@@ -58,7 +51,6 @@ MEMBER: Final = (
         "snapshot-catchup-entries",
         INT,
         "5000",
-        Group.MEMBER,
         "Raft log entries to keep in memory for slow followers, so that they can catch up without a snapshot.",
         minimum=0,
         experimental=True,
@@ -68,28 +60,24 @@ MEMBER: Final = (
         "heartbeat-interval",
         MILLISECONDS,
         "100",
-        Group.MEMBER,
         "Heartbeat interval in milliseconds. Set it to about the round-trip time between members.",
     ),
     Setting(
         "election-timeout",
         MILLISECONDS,
         "1000",
-        Group.MEMBER,
         "Milliseconds without a heartbeat after which a follower starts an election. At least 5 heartbeat intervals.",
     ),
     Setting(
         "initial-election-tick-advance",
         BOOL,
         "true",
-        Group.MEMBER,
         "Skip the first election timeout at startup, so that a single-node cluster has a leader immediately.",
     ),
     Setting(
         "quota-backend-bytes",
         BYTES,
         "0",
-        Group.MEMBER,
         "Database size at which the NOSPACE alarm is raised and writes are rejected. Free pages do not count. 0 "
         "means 2 GiB. A negative value, or more than 64 TiB, disables the quota. Other values must not exceed what "
         "this machine can memory-map.",
@@ -98,7 +86,6 @@ MEMBER: Final = (
         "auto-disarm",
         BOOL,
         "true",
-        Group.MEMBER,
         "Clear the NOSPACE alarm as soon as space is available. If false, it stays until `raftkv alarm disarm`, as "
         "in etcd. raftkv only.",
     ),
@@ -106,7 +93,6 @@ MEMBER: Final = (
         "auto-repair",
         BOOL,
         "true",
-        Group.MEMBER,
         "Replace a corrupt store or WAL with data from the other members, or with its own intact records. If false, a "
         "corrupt member stops until `raftkv rebuild` or `raftkv salvage` is run. raftkv only.",
     ),
@@ -114,7 +100,6 @@ MEMBER: Final = (
         "auto-repair-timeout",
         DURATION,
         "5m",
-        Group.MEMBER,
         "How long a corrupt member retries while no peer can repair it. It does not limit a transfer. raftkv only.",
         minimum=0,
     ),
@@ -122,7 +107,6 @@ MEMBER: Final = (
         "value-compression",
         STRING,
         "zstd",
-        Group.MEMBER,
         "Compression of large values in this member's store and in the log entries that it proposes. zstd is used only "
         "if it saves at least a quarter. The setting affects new writes only, and may differ between members. raftkv "
         "only.",
@@ -132,7 +116,6 @@ MEMBER: Final = (
         "max-snapshots",
         INT,
         "5",
-        Group.MEMBER,
         "Number of snapshot files to keep.",
         minimum=0,
         no_effect="raftkv has no snapshot files: the database is the snapshot",
@@ -141,7 +124,6 @@ MEMBER: Final = (
         "max-wals",
         INT,
         "5",
-        Group.MEMBER,
         "Number of WAL files to keep.",
         minimum=0,
         no_effect="WAL files are kept as long as they are needed",
@@ -150,7 +132,6 @@ MEMBER: Final = (
         "backend-batch-interval",
         DURATION,
         "0s",
-        Group.MEMBER,
         "Maximum time between database commits.",
         minimum=0,
         no_effect=_COMMITS,
@@ -159,7 +140,6 @@ MEMBER: Final = (
         "backend-batch-limit",
         INT,
         "0",
-        Group.MEMBER,
         "Maximum number of operations between database commits.",
         minimum=0,
         no_effect=_COMMITS,
@@ -168,7 +148,6 @@ MEMBER: Final = (
         "backend-bbolt-freelist-type",
         STRING,
         "map",
-        Group.MEMBER,
         "Freelist type of etcd's bbolt database.",
         choices=("array", "map"),
         synonyms={"": "map", "hashmap": "map"},
@@ -178,7 +157,6 @@ MEMBER: Final = (
         "memory-mlock",
         BOOL,
         "false",
-        Group.MEMBER,
         "Lock the pages of the database in memory.",
         experimental=True,
         no_effect="the kernel keeps the database in its page cache as long as there is enough memory",
@@ -187,14 +165,12 @@ MEMBER: Final = (
         "feature-gates",
         COMMAS,
         "",
-        Group.MEMBER,
         "Features to enable or disable: Name=true,Other=false. See Feature gates below.",
     ),
     Setting(
         "rpc-server",
         STRING,
         "native",
-        Group.MEMBER,
         "gRPC server for clients: raftkv's own (native), or grpcio, a slower reference implementation that needs "
         "`pip install grpcio`. raftkv only.",
         choices=("native", "grpcio"),
@@ -206,7 +182,6 @@ ADDRESSES: Final = (
         "listen-client-urls",
         URLS,
         "http://localhost:2379",
-        Group.LISTEN,
         "URLs to listen on for client traffic; gRPC and HTTP share a port. Hosts must be IP addresses or localhost. "
         "With port 0 the system picks a port, which is logged.",
     ),
@@ -214,21 +189,18 @@ ADDRESSES: Final = (
         "advertise-client-urls",
         URLS,
         "http://localhost:2379",
-        Group.LISTEN,
         "Client URLs that this member advertises. Required with --listen-client-urls.",
     ),
     Setting(
         "listen-client-http-urls",
         URLS,
         "",
-        Group.LISTEN,
         "URLs to listen on for HTTP traffic. If set, --listen-client-urls serve gRPC only.",
     ),
     Setting(
         "listen-metrics-urls",
         URLS,
         "",
-        Group.LISTEN,
         "Additional URLs that serve only /metrics, /health, /livez, /readyz and /raftkv/member. They are available "
         "during startup.",
     ),
@@ -236,21 +208,18 @@ ADDRESSES: Final = (
         "listen-peer-urls",
         URLS,
         "http://localhost:2380",
-        Group.LISTEN,
         "URLs to listen on for peer traffic. Hosts must be IP addresses or localhost.",
     ),
     Setting(
         "initial-advertise-peer-urls",
         URLS,
         "http://localhost:2380",
-        Group.LISTEN,
         "Peer URLs that this member advertises to the cluster. Used on the first start only.",
     ),
     Setting(
         "socket-reuse-port",
         BOOL,
         "false",
-        Group.LISTEN,
         "Set SO_REUSEPORT, so that a new process can listen on a port while the old one still does.",
         yaml=("socket-options.reuse-port",),
     ),
@@ -258,7 +227,6 @@ ADDRESSES: Final = (
         "socket-reuse-address",
         BOOL,
         "false",
-        Group.LISTEN,
         "Set SO_REUSEADDR, so that a port in TIME_WAIT can be bound.",
         yaml=("socket-options.reuse-address",),
         no_effect="it is always set; otherwise a restart would have to wait until old connections time out",
@@ -270,7 +238,6 @@ REQUESTS: Final = (
         "max-txn-ops",
         INT,
         "128",
-        Group.REQUESTS,
         "Maximum number of compares in a transaction, and of operations in each of its branches.",
         minimum=1,
     ),
@@ -278,7 +245,6 @@ REQUESTS: Final = (
         "max-request-bytes",
         BYTES,
         "1572864",
-        Group.REQUESTS,
         "Maximum size of a write request in bytes. Values above 10 MiB log a warning at startup.",
         minimum=1,
     ),
@@ -286,7 +252,6 @@ REQUESTS: Final = (
         "max-watchers-per-connection",
         INT,
         "250000",
-        Group.REQUESTS,
         "Watchers that one client connection may have. A watch stream, and each KiB of a watched key, count as one "
         "more. 0 means no limit. raftkv only.",
         minimum=0,
@@ -295,7 +260,6 @@ REQUESTS: Final = (
         "max-list-bytes-in-flight",
         BYTES,
         "268435456",
-        Group.REQUESTS,
         "Memory budget for all large responses in flight. When it is exhausted, further large responses wait. A "
         "Range that exceeds the budget is served alone. Data that a Txn returns repeatedly is limited to half of "
         "the budget, or 32 MiB if that is more. 0 means no limit. raftkv only.",
@@ -305,7 +269,6 @@ REQUESTS: Final = (
         "max-client-connections",
         INT,
         "16384",
-        Group.REQUESTS,
         "Maximum number of client connections. Beyond it, only probes and /metrics are served. raftkv only.",
         minimum=1,
     ),
@@ -313,7 +276,6 @@ REQUESTS: Final = (
         "max-waiting-requests",
         INT,
         "50000",
-        Group.REQUESTS,
         "Maximum length of each queue of requests, such as logins, writes and lease renewals. raftkv only.",
         minimum=1,
     ),
@@ -321,7 +283,6 @@ REQUESTS: Final = (
         "max-waiting-bytes",
         BYTES,
         "268435456",
-        Group.REQUESTS,
         "Maximum size of each queue of writes, and of the pending requests and the unread responses of one "
         "connection. Large writes are delayed at a quarter of it. Never less than 32 of the largest requests. "
         "raftkv only.",
@@ -331,7 +292,6 @@ REQUESTS: Final = (
         "rate-limit",
         INT,
         "0",
-        Group.REQUESTS,
         "Requests per second that this member accepts from each user or certificate name, and from each IP address of "
         "clients that have neither. Lease renewals and probes do not count. 0 means no limit. raftkv only.",
         minimum=0,
@@ -341,14 +301,12 @@ REQUESTS: Final = (
         "rate-limit-overrides",
         COMMAS,
         "",
-        Group.REQUESTS,
         "Limits that replace --rate-limit for some user or certificate names, such as batch=50,root=0. raftkv only.",
     ),
     Setting(
         "list-cache-bytes",
         BYTES,
         "67108864",
-        Group.REQUESTS,
         "Size of the cache that speeds up repeated Range requests over the same keys. 0 disables it. raftkv only.",
         minimum=0,
     ),
@@ -356,7 +314,6 @@ REQUESTS: Final = (
         "max-concurrent-streams",
         INT,
         "4294967295",
-        Group.REQUESTS,
         "Maximum number of concurrent streams (requests and watch streams) per client connection. The default "
         "stands for 65536.",
         minimum=0,
@@ -366,7 +323,6 @@ REQUESTS: Final = (
         "grpc-keepalive-min-time",
         DURATION,
         "5s",
-        Group.REQUESTS,
         "Minimum interval between a client's pings. A client that pings more often is disconnected.",
         minimum=0,
     ),
@@ -374,7 +330,6 @@ REQUESTS: Final = (
         "grpc-keepalive-interval",
         DURATION,
         "2h",
-        Group.REQUESTS,
         "Idle time after which the server pings a client. 0 disables pings.",
         minimum=0,
     ),
@@ -382,7 +337,6 @@ REQUESTS: Final = (
         "grpc-keepalive-timeout",
         DURATION,
         "20s",
-        Group.REQUESTS,
         "Time to wait for a ping response before the client is disconnected. 0 disables pings.",
         minimum=0,
     ),
@@ -390,21 +344,18 @@ REQUESTS: Final = (
         "enable-grpc-gateway",
         BOOL,
         "true",
-        Group.REQUESTS,
         "Serve the JSON gateway under /v3/.",
     ),
     Setting(
         "enable-grpc-reflection",
         BOOL,
         "false",
-        Group.REQUESTS,
         "Enable gRPC reflection, for tools such as grpcurl. raftkv only.",
     ),
     Setting(
         "cors",
         COMMAS,
         "",
-        Group.REQUESTS,
         "Comma-separated origins whose web pages may call the HTTP API, besides the console. * allows all, which is "
         "etcd's default.",
     ),
@@ -412,26 +363,7 @@ REQUESTS: Final = (
         "host-whitelist",
         COMMAS,
         "",
-        Group.REQUESTS,
         "Comma-separated host names that a browser may use without TLS, besides localhost and the advertised ones. If "
         "set, it also applies to plaintext HTTP of programs. * allows all, which is etcd's default.",
-    ),
-    Setting(
-        "raft-read-timeout",
-        DURATION,
-        "5s",
-        Group.CLUSTER,
-        "Read timeout on peer connections. Values below 5s are raised to 5s.",
-        minimum=0,
-        no_effect="the timeout for an unresponsive peer is fixed",
-    ),
-    Setting(
-        "raft-write-timeout",
-        DURATION,
-        "5s",
-        Group.CLUSTER,
-        "Write timeout on peer connections. Values below 5s are raised to 5s.",
-        minimum=0,
-        no_effect="the timeout for an unresponsive peer is fixed",
     ),
 )

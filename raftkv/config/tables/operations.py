@@ -3,7 +3,7 @@
 from typing import Final
 
 from raftkv.config.kinds import BOOL, BYTES, DURATION, INT, JSON, LIST, MEBIBYTES, STRING
-from raftkv.config.settings import Group, Setting
+from raftkv.config.settings import Setting
 
 DEFAULT_LOG_ROTATION: Final = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
@@ -12,7 +12,6 @@ COMPACTION: Final = (
         "auto-compaction-mode",
         STRING,
         "periodic",
-        Group.COMPACTION,
         "Unit of --auto-compaction-retention: time (periodic) or revisions (revision).",
         choices=("periodic", "revision"),
     ),
@@ -20,7 +19,6 @@ COMPACTION: Final = (
         "auto-compaction-retention",
         STRING,
         "0",
-        Group.COMPACTION,
         "History that automatic compaction retains: a duration (a plain number means hours), or a number of "
         "revisions. 0 disables automatic compaction.",
     ),
@@ -28,7 +26,6 @@ COMPACTION: Final = (
         "auto-compaction-on-quota",
         BOOL,
         "false",
-        Group.COMPACTION,
         "Near the quota, compact the oldest history, even if it is within the retention, and then defragment. NOSPACE "
         "comes only if that has not helped; meanwhile the store may exceed the quota by a tenth, at most 128 MiB. "
         "raftkv only.",
@@ -37,7 +34,6 @@ COMPACTION: Final = (
         "initial-auto-compaction-on-quota",
         BOOL,
         "false",
-        Group.COMPACTION,
         "Make --auto-compaction-on-quota the default, but only if the cluster was created with this flag. For "
         "templates that existing clusters use too. raftkv only.",
     ),
@@ -45,7 +41,6 @@ COMPACTION: Final = (
         "compaction-batch-limit",
         INT,
         "1000",
-        Group.COMPACTION,
         "Number of revisions that a compaction deletes in one batch. 0 means the default.",
         minimum=0,
         experimental=True,
@@ -54,7 +49,6 @@ COMPACTION: Final = (
         "compaction-sleep-interval",
         DURATION,
         "10ms",
-        Group.COMPACTION,
         "Pause between compaction batches. 0 means the default.",
         minimum=0,
         experimental=True,
@@ -63,7 +57,6 @@ COMPACTION: Final = (
         "scrub-interval",
         DURATION,
         "1m",
-        Group.COMPACTION,
         "Minimum pause between two background verifications of the whole store. After a long one the pause is 10 times "
         "its duration, up to 6 hours. 0 disables them. raftkv only.",
         minimum=0,
@@ -72,7 +65,6 @@ COMPACTION: Final = (
         "scrub-rate-bytes",
         BYTES,
         "8388608",
-        Group.COMPACTION,
         "Bytes per second that background verification may read; a sixteenth of it while clients are busy, for up to "
         "6 hours of a pass. Each record counts as 512 bytes more. raftkv only.",
         minimum=65536,
@@ -81,7 +73,6 @@ COMPACTION: Final = (
         "watch-progress-notify-interval",
         DURATION,
         "10m",
-        Group.COMPACTION,
         "Interval between progress notifications on idle watches that request them. 0 means the default.",
         minimum=0,
         experimental=True,
@@ -90,7 +81,6 @@ COMPACTION: Final = (
         "corrupt-check-time",
         DURATION,
         "0s",
-        Group.COMPACTION,
         "Interval between comparisons of the members' stored data. 0 means an hour after the start, then once a day.",
         minimum=0,
         experimental=True,
@@ -99,7 +89,6 @@ COMPACTION: Final = (
         "compact-hash-check-time",
         DURATION,
         "1m",
-        Group.COMPACTION,
         "Interval between comparisons of the members' compaction hashes, if CompactHashCheck is enabled.",
         minimum=1,
         experimental=True,
@@ -108,7 +97,6 @@ COMPACTION: Final = (
         "downgrade-check-time",
         DURATION,
         "5s",
-        Group.COMPACTION,
         "Interval between downgrade status checks.",
         minimum=0,
         experimental=True,
@@ -118,7 +106,6 @@ COMPACTION: Final = (
         "bootstrap-defrag-threshold-megabytes",
         MEBIBYTES,
         "0",
-        Group.COMPACTION,
         "Defragment at startup if that would free at least this many megabytes. 0 disables it.",
         minimum=0,
         experimental=True,
@@ -130,7 +117,6 @@ LOGGING: Final = (
         "log-level",
         STRING,
         "info",
-        Group.LOGGING,
         "Minimum severity to log.",
         choices=("debug", "info", "warn", "error", "panic", "fatal"),
         synonyms={
@@ -147,7 +133,6 @@ LOGGING: Final = (
         "log-format",
         STRING,
         "auto",
-        Group.LOGGING,
         "json: one object per line. console: plain text, coloured on a terminal unless NO_COLOR is set. auto: "
         "console (etcd's default is json).",
         choices=("auto", "console", "json"),
@@ -157,7 +142,6 @@ LOGGING: Final = (
         "log-outputs",
         LIST,
         "default",
-        Group.LOGGING,
         "Where to log: stderr (also called default), stdout, or file names, comma-separated.",
         yaml=("log-output",),
     ),
@@ -165,7 +149,6 @@ LOGGING: Final = (
         "logger",
         STRING,
         "zap",
-        Group.LOGGING,
         "Name of etcd's logging library.",
         choices=("zap",),
         synonyms={"capnslog": "zap"},
@@ -175,14 +158,12 @@ LOGGING: Final = (
         "enable-log-rotation",
         BOOL,
         "false",
-        Group.LOGGING,
         "Rotate the log file. --log-outputs must then be exactly one file.",
     ),
     Setting(
         "log-rotation-config-json",
         JSON,
         DEFAULT_LOG_ROTATION,
-        Group.LOGGING,
         "maxsize: size in MiB at which the log file is rotated. maxage, maxbackups: days and number of rotated files "
         "to keep (0 keeps all). localtime: use local time in their names. compress: gzip them.",
     ),
@@ -190,7 +171,6 @@ LOGGING: Final = (
         "audit-log",
         STRING,
         "",
-        Group.LOGGING,
         "Audit log file, with one line per write and per denied request. - means stdout; empty disables it. raftkv "
         "only.",
     ),
@@ -198,7 +178,6 @@ LOGGING: Final = (
         "audit-log-rotation-config-json",
         JSON,
         DEFAULT_LOG_ROTATION,
-        Group.LOGGING,
         "Rotation of the audit log, in the format of --log-rotation-config-json. Old files are deleted only with "
         "maxbackups or maxage. raftkv only.",
     ),
@@ -206,7 +185,6 @@ LOGGING: Final = (
         "warning-unary-request-duration",
         DURATION,
         "300ms",
-        Group.LOGGING,
         "Log requests that take longer than this. 0 means the default.",
         minimum=0,
         experimental=True,
@@ -215,7 +193,6 @@ LOGGING: Final = (
         "warning-apply-duration",
         DURATION,
         "100ms",
-        Group.LOGGING,
         "Log batches of requests that take longer than this to apply.",
         minimum=0,
         experimental=True,
@@ -227,7 +204,6 @@ MONITORING: Final = (
         "console",
         STRING,
         "read-only",
-        Group.MONITORING,
         "Mode of the web console at /console. read-write lets its users change keys. raftkv only.",
         choices=("read-only", "read-write", "off"),
     ),
@@ -235,7 +211,6 @@ MONITORING: Final = (
         "metrics",
         STRING,
         "basic",
-        Group.MONITORING,
         "Level of detail of /metrics. extensive adds gRPC latency histograms, at a small CPU cost.",
         choices=("basic", "extensive"),
         synonyms={"": "basic"},
@@ -244,7 +219,6 @@ MONITORING: Final = (
         "enable-pprof",
         BOOL,
         "false",
-        Group.MONITORING,
         "Serve Go's profiler under /debug/pprof.",
         no_effect="that profiler is part of the Go runtime; /debug/pprof returns 404",
     ),
@@ -252,7 +226,6 @@ MONITORING: Final = (
         "enable-distributed-tracing",
         BOOL,
         "false",
-        Group.MONITORING,
         "Send OpenTelemetry traces. Needs the extra raftkv[tracing], which the images have.",
         experimental=True,
     ),
@@ -260,7 +233,6 @@ MONITORING: Final = (
         "distributed-tracing-address",
         STRING,
         "localhost:4317",
-        Group.MONITORING,
         "Address of the trace collector, which takes OTLP over gRPC. OTEL_EXPORTER_OTLP_CERTIFICATE turns on TLS.",
         experimental=True,
     ),
@@ -268,7 +240,6 @@ MONITORING: Final = (
         "distributed-tracing-service-name",
         STRING,
         "etcd",
-        Group.MONITORING,
         "Service name in traces, the same for all members.",
         experimental=True,
     ),
@@ -276,7 +247,6 @@ MONITORING: Final = (
         "distributed-tracing-instance-id",
         STRING,
         "",
-        Group.MONITORING,
         "Instance ID in traces, unique to each member.",
         experimental=True,
     ),
@@ -284,7 +254,6 @@ MONITORING: Final = (
         "distributed-tracing-sampling-rate",
         INT,
         "0",
-        Group.MONITORING,
         "Number of calls to sample per million. A call with a traceparent header follows the decision of its caller.",
         minimum=0,
         maximum=1_000_000,
@@ -297,7 +266,6 @@ UNSAFE: Final = (
         "force-new-cluster",
         BOOL,
         "false",
-        Group.UNSAFE,
         "Remove all other members, keep the data, and continue as a single-node cluster. Rejected while another "
         "member is running. Takes effect only once, until the member has been started without it.",
     ),
@@ -305,7 +273,6 @@ UNSAFE: Final = (
         "unsafe-no-fsync",
         BOOL,
         "false",
-        Group.UNSAFE,
         "Disable fsync. A power failure then loses acknowledged writes.",
     ),
 )

@@ -3,7 +3,7 @@
 from typing import Final
 
 from raftkv.config.kinds import BOOL, INT, LIST, SECONDS, STRING, Kind
-from raftkv.config.settings import Group, Setting
+from raftkv.config.settings import Setting
 
 TLS_VERSIONS: Final = ("TLS1.2", "TLS1.3")
 _TLS_SYNONYMS: Final = {
@@ -19,7 +19,7 @@ _NO_CALLS_TO_ITSELF: Final = "a member calls its own services in-process"
 
 def _client(name: str, kind: Kind, default: str, text: str, key: str = "", no_effect: str = "") -> Setting:
     yaml = (f"client-transport-security.{key}",) if key else ()
-    return Setting(name, kind, default, Group.SECURITY, text, yaml=yaml, no_effect=no_effect)
+    return Setting(name, kind, default, text, yaml=yaml, no_effect=no_effect)
 
 
 def _peer(name: str, kind: Kind, default: str, text: str, *keys: str, experimental: bool = False) -> Setting:
@@ -28,7 +28,6 @@ def _peer(name: str, kind: Kind, default: str, text: str, *keys: str, experiment
         name,
         kind,
         default,
-        Group.SECURITY,
         text,
         yaml=yaml,
         experimental=experimental,
@@ -141,7 +140,6 @@ SECURITY: Final = (
         "self-signed-cert-validity",
         INT,
         "1",
-        Group.SECURITY,
         "Validity in years of certificates that --auto-tls and --peer-auto-tls generate.",
         minimum=0,
     ),
@@ -149,14 +147,12 @@ SECURITY: Final = (
         "cipher-suites",
         LIST,
         "",
-        Group.SECURITY,
         "TLS 1.2 cipher suites, by their Go names. If empty, OpenSSL chooses.",
     ),
     Setting(
         "listen-curve-preferences",
         LIST,
         "",
-        Group.SECURITY,
         "Elliptic curves for the TLS key exchange (etcd 3.7).",
         no_effect="OpenSSL chooses the curve",
     ),
@@ -164,7 +160,6 @@ SECURITY: Final = (
         "tls-min-version",
         STRING,
         "TLS1.2",
-        Group.SECURITY,
         "Minimum TLS version to accept.",
         choices=TLS_VERSIONS,
         synonyms={**_TLS_SYNONYMS, "": "TLS1.2"},
@@ -173,7 +168,6 @@ SECURITY: Final = (
         "tls-max-version",
         STRING,
         "",
-        Group.SECURITY,
         "Maximum TLS version to accept. Empty means the highest available.",
         choices=("", *TLS_VERSIONS),
         synonyms=_TLS_SYNONYMS,
@@ -185,7 +179,6 @@ AUTH: Final = (
         "initial-root-password-file",
         STRING,
         "",
-        Group.AUTH,
         "File whose first line is root's password. If authentication is off at its start, the member enables it with "
         "this password before it serves clients. ETCD_ROOT_PASSWORD may hold the password instead. raftkv only.",
     ),
@@ -193,7 +186,6 @@ AUTH: Final = (
         "auth-token",
         STRING,
         "simple",
-        Group.AUTH,
         "Type of auth token: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m. With "
         "jwt, only members that have a priv-key can issue tokens.",
     ),
@@ -201,7 +193,6 @@ AUTH: Final = (
         "auth-token-ttl",
         SECONDS,
         "300",
-        Group.AUTH,
         "Seconds after which an unused simple token expires.",
         minimum=0,
     ),
@@ -209,7 +200,6 @@ AUTH: Final = (
         "bcrypt-cost",
         INT,
         "10",
-        Group.AUTH,
         "bcrypt cost factor for password hashes. Each increment doubles the hashing time.",
         minimum=0,
     ),

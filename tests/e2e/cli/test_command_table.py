@@ -8,8 +8,7 @@ import pytest
 from raftkv.cli.commands.tables import RAFTKV
 from raftkv.cli.framework.command import Group, find, flags_of
 from raftkv.cli.main import run
-from raftkv.config.settings import Group as SettingGroup
-from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.config.tables import FEATURE_GATES, SECTIONS, SETTINGS
 from raftkv.tools.devcluster.directory import DEFAULT_BASE_PORT, DEFAULT_SIZE, SIZES
 from raftkv.tools.devcluster.hints import DEFAULT_DIR
 from tests.support.cli import command_of
@@ -81,7 +80,7 @@ def test_help_does_not_run_the_command(help_of):
 
 def test_serve_help_lists_all_settings(help_of):
     text = help_of("serve", "-h")
-    assert all(f"\n{group.value}:\n" in text for group in SettingGroup)
+    assert all(f"\n{heading}:\n" in text for heading in SECTIONS)
     text = " ".join(text.split())
     assert all(f" --{each.name} " in text and f"[{each.env}]" in text for each in SETTINGS.values())
     assert all(each.default_note or each.default in text for each in SETTINGS.values())

@@ -7,8 +7,8 @@ import pytest
 from raftkv.config import load
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.config.protection import PROTECTIVE
-from raftkv.config.settings import Group
 from raftkv.config.tables import SETTINGS
+from raftkv.config.tables.security import AUTH, SECURITY
 from raftkv.errors import ConfigError
 
 PLAIN, SECURE = "http://127.0.0.1:1", "https://127.0.0.1:2"
@@ -33,7 +33,7 @@ def test_every_security_setting_is_classified() -> None:
         *("peer-skip-client-san-verification", "tls-max-version"),  # only weaken
         *("listen-curve-preferences", "initial-root-password-file"),  # have their own rules
     }
-    security = {name for name, each in SETTINGS.items() if each.group in (Group.SECURITY, Group.AUTH)}
+    security = {each.name for each in (*SECURITY, *AUTH)}
     assert security - PROTECTIVE == others
     assert SETTINGS.keys() >= PROTECTIVE
 

@@ -7,9 +7,8 @@ import shlex
 import pytest
 
 from raftkv.config import Url, load
-from raftkv.config.settings import Group
 from raftkv.config.shared import PLAIN, SENSITIVE, redacted
-from raftkv.config.tables import SETTINGS
+from raftkv.config.tables import SECTIONS, SETTINGS
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.tools.replace.start_command import NewMember, instructions
 from tests.support.health_views import down, healthy, view
@@ -29,7 +28,7 @@ def test_every_setting_is_shared_or_deliberately_not() -> None:
     own.add("distributed-tracing-instance-id")
     for name, setting in SETTINGS.items():
         is_own = name in own or name.startswith("initial-cluster") or bool(setting.no_effect)
-        is_own = is_own or setting.group in (Group.LISTEN, Group.DISCOVERY, Group.UNSAFE)
+        is_own = is_own or setting in (*SECTIONS["Addresses"], *SECTIONS["Discovery"], *SECTIONS["Unsafe"])
         assert is_own != (name in PLAIN or name in SENSITIVE), name
 
 
