@@ -45,8 +45,6 @@ def _computed(config: Config) -> dict[str, str]:
         "compaction-sleep-interval": config.compaction_sleep_interval_s,
         "watch-progress-notify-interval": config.watch_progress_notify_interval_s,
         "warning-unary-request-duration": config.warning_unary_request_duration_s,
-        "raft-read-timeout": config.raft_read_timeout_s,
-        "raft-write-timeout": config.raft_write_timeout_s,
     }
     return {name: format_duration(round(value * SECOND_NS)) for name, value in seconds.items()} | {
         "data-dir": str(config.data_dir),

@@ -48,7 +48,6 @@ DEFAULT_QUOTA_BYTES: Final = 2 * 1024 * MIB
 _FILE_VARIABLE: Final = env_name("config-file")
 DEFAULTS_VARIABLE: Final = "RAFTKV_DEFAULTS"
 """Flags that replace the built-in defaults. The image sets it: ETCD_* variables would conflict with a user's flags."""
-_MIN_RAFT_IO_NS: Final = 5 * SECOND_NS
 _MAX_REQUEST_BYTES: Final = 2**31 - 1 - 524288
 """A gRPC message has less than 2 GiB, including the overhead that etcd allows."""
 _ZERO_MEANS_DEFAULT: Final = (
@@ -249,8 +248,6 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
             inputs.notices.append(Notice("value is out of range; using the default", fields))
             values[name] = SETTINGS[name].default_value()
     values["max-request-bytes"] = min(values["max-request-bytes"], _MAX_REQUEST_BYTES)
-    for name in ("raft-read-timeout", "raft-write-timeout"):
-        values[name] = max(values[name], _MIN_RAFT_IO_NS)
     members = read(parse_initial_cluster, "initial-cluster")
     if not members and not (values["discovery-endpoints"] or values["discovery-srv"]):
         members = {values["name"]: values["initial-advertise-peer-urls"]}
@@ -379,8 +376,6 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         "grpc_keepalive_interval_s": seconds("grpc-keepalive-interval"),
         "grpc_keepalive_timeout_s": seconds("grpc-keepalive-timeout"),
         "discovery": values["discovery-config"],
-        "raft_read_timeout_s": seconds("raft-read-timeout"),
-        "raft_write_timeout_s": seconds("raft-write-timeout"),
         "scrub_interval_s": seconds("scrub-interval"),
         "scrub_bytes_per_s": values["scrub-rate-bytes"],
         "compaction_sleep_interval_s": seconds("compaction-sleep-interval"),

@@ -218,8 +218,6 @@ class Config:
     max_learners: int
     learner_auto_promote: bool
     replace_lost_member: bool
-    raft_read_timeout_s: float
-    raft_write_timeout_s: float
 
     auto_compaction: AutoCompaction | None
     """None: off."""

@@ -29,7 +29,7 @@ def printed(capsys):
 def test_every_setting_has_its_value_and_source(printed, tmp_path):
     os.environ.update(ETCD_MAX_TXN_OPS="7", RAFTKV_DEFAULTS="--log-level=warn")
     found = printed(
-        "-name", "n1", "--raft-read-timeout=1s", "--log-outputs=log", "--experimental-initial-corrupt-check"
+        "-name", "n1", "--compaction-sleep-interval=0", "--log-outputs=log", "--experimental-initial-corrupt-check"
     )
     assert list(found) == list(SETTINGS)
     assert found["name"] == ("n1", "flag", "--name")
@@ -38,7 +38,7 @@ def test_every_setting_has_its_value_and_source(printed, tmp_path):
     assert found["heartbeat-interval"] == ("100", "default", "")
     assert found["data-dir"] == ("n1.etcd", "default", "")
     assert found["initial-cluster"] == ("n1=http://localhost:2380", "default", "")
-    assert found["raft-read-timeout"] == ("5s", "flag", "--raft-read-timeout"), "raised to the minimum"
+    assert found["compaction-sleep-interval"] == ("10ms", "flag", "--compaction-sleep-interval"), "0 is the default"
     assert found["feature-gates"] == ("InitialCorruptCheck=true", "flag", "--experimental-initial-corrupt-check")
     assert list(tmp_path.iterdir()) == []
 

@@ -102,11 +102,6 @@ def test_scrub_settings_have_minimums(flag: str) -> None:
         load([flag], {})
 
 
-def test_peer_timeouts_are_at_least_5s() -> None:
-    assert load_flags("--raft-read-timeout=1s").raft_read_timeout_s == 5.0
-    assert load_flags("--raft-write-timeout=6s").raft_write_timeout_s == 6.0
-
-
 @pytest.mark.parametrize(
     ("heartbeat", "election", "ok"),
     [
