@@ -258,8 +258,8 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
     values["auto-compaction"] = read(parse_auto_compaction, "auto-compaction-mode", "auto-compaction-retention")
     values["auth-token"] = read(parse_auth_token, "auth-token")
     values["rate-limit-overrides"] = read(parse_rate_limit_overrides, "rate-limit-overrides")
-    values["client-tls"] = _client_tls(values)
-    values["peer-tls"] = _peer_tls(values)
+    values["client-tls"] = _tls(values, "")
+    values["peer-tls"] = _tls(values, "peer-")
     values["discovery-config"] = _discovery(values, read)
     values["cors"] = parse_allowed(values["cors"])
     values["host-whitelist"] = parse_allowed(values["host-whitelist"])
@@ -310,36 +310,21 @@ def _tracing(values: dict[str, Any]) -> TracingConfig | None:
     return TracingConfig(address, service_name, instance_id, rate, host, port)
 
 
-def _client_tls(values: dict[str, Any]) -> TlsFiles:
+def _tls(values: dict[str, Any], side: str) -> TlsFiles:
+    """`side`: "peer-", or empty for clients."""
     return TlsFiles(
-        **_common_tls(values, ""),
-        crl_file=values["client-crl-file"],
-        allowed_cns=(),
-        allowed_hostnames=values["client-cert-allowed-hostname"],
-        skip_client_san_verification=False,
+        cert_file=values[f"{side}cert-file"],
+        key_file=values[f"{side}key-file"],
+        trusted_ca_file=values[f"{side}trusted-ca-file"],
+        client_cert_auth=values[f"{side}client-cert-auth"],
+        client_cert_file=values[f"{side}client-cert-file"],
+        client_key_file=values[f"{side}client-key-file"],
+        crl_file=values[f"{side or 'client-'}crl-file"],
+        allowed_cns=values["peer-cert-allowed-cn"] if side else (),
+        allowed_hostnames=values[f"{side or 'client-'}cert-allowed-hostname"],
+        auto_tls=values[f"{side}auto-tls"],
+        skip_client_san_verification=bool(side) and values["peer-skip-client-san-verification"],
     )
-
-
-def _peer_tls(values: dict[str, Any]) -> TlsFiles:
-    return TlsFiles(
-        **_common_tls(values, "peer-"),
-        crl_file=values["peer-crl-file"],
-        allowed_cns=values["peer-cert-allowed-cn"],
-        allowed_hostnames=values["peer-cert-allowed-hostname"],
-        skip_client_san_verification=values["peer-skip-client-san-verification"],
-    )
-
-
-def _common_tls(values: dict[str, Any], side: str) -> dict[str, Any]:
-    return {
-        "cert_file": values[f"{side}cert-file"],
-        "key_file": values[f"{side}key-file"],
-        "trusted_ca_file": values[f"{side}trusted-ca-file"],
-        "client_cert_auth": values[f"{side}client-cert-auth"],
-        "client_cert_file": values[f"{side}client-cert-file"],
-        "client_key_file": values[f"{side}client-key-file"],
-        "auto_tls": values[f"{side}auto-tls"],
-    }
 
 
 def _warn_about_no_effect_gates(gates: Mapping[str, bool], inputs: Inputs) -> None:
@@ -358,30 +343,20 @@ def _quota(given_bytes: int) -> int | None:
 
 
 def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) -> Config:
-    """A field gets the value of the same name, unless it is computed here."""
+    """A field gets the value of the same name, unless it is computed here. The suffix _s converts a duration."""
 
-    def seconds(name: str) -> float:
-        return float(values[name] / SECOND_NS)
+    def value_of(field: str) -> Any:
+        value = values[field.removesuffix("_s").removesuffix("_ms").replace("_", "-")]
+        return value / SECOND_NS if field.endswith("_s") else value
 
     data_dir = Path(values["data-dir"] or f"{values['name']}.etcd")
     outputs = tuple("stderr" if out in ("default", "systemd/journal") else out for out in values["log-outputs"])
     computed: dict[str, Any] = {
         "data_dir": data_dir,
         "wal_dir": Path(values["wal-dir"]) if values["wal-dir"] else MemberPaths(data_dir).default_wal,
-        "heartbeat_interval_ms": values["heartbeat-interval"],
-        "election_timeout_ms": values["election-timeout"],
         "quota_backend_bytes": _quota(values["quota-backend-bytes"]),
-        "auto_repair_timeout_s": seconds("auto-repair-timeout"),
-        "grpc_keepalive_min_time_s": seconds("grpc-keepalive-min-time"),
-        "grpc_keepalive_interval_s": seconds("grpc-keepalive-interval"),
-        "grpc_keepalive_timeout_s": seconds("grpc-keepalive-timeout"),
         "discovery": values["discovery-config"],
-        "scrub_interval_s": seconds("scrub-interval"),
         "scrub_bytes_per_s": values["scrub-rate-bytes"],
-        "compaction_sleep_interval_s": seconds("compaction-sleep-interval"),
-        "watch_progress_notify_interval_s": seconds("watch-progress-notify-interval"),
-        "corrupt_check_time_s": seconds("corrupt-check-time"),
-        "compact_hash_check_time_s": seconds("compact-hash-check-time"),
         "bootstrap_defrag_threshold_bytes": values["bootstrap-defrag-threshold-megabytes"] << 20,
         "self_signed_cert_validity_years": values["self-signed-cert-validity"],
         "auth_token_ttl_s": values["auth-token-ttl"],
@@ -394,11 +369,9 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         ),
         "audit": AuditConfig(values["audit-log"], values["audit-log-rotation"]) if values["audit-log"] else None,
         "tracing": _tracing(values),
-        "warning_unary_request_duration_s": seconds("warning-unary-request-duration"),
-        "warning_apply_duration_s": seconds("warning-apply-duration"),
         "shared": shared,
         "given": {key: given.origin for key, given in inputs.values.items()},
         "notices": tuple(inputs.notices),
     }
     others = (each.name for each in dataclasses.fields(Config) if each.name not in computed)
-    return Config(**computed, **{name: values[name.replace("_", "-")] for name in others})
+    return Config(**computed, **{name: value_of(name) for name in others})
