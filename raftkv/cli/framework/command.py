@@ -41,7 +41,7 @@ class Command(NamedTuple):
     failure_code: int = EXIT_FAILED
     """The exit code if the server rejects a request."""
     is_extension: bool = False
-    """A client command that etcdctl does not have."""
+    """A client command that etcdctl does not have. It has none of etcdctl's formats but the plain one."""
     is_admin: bool = False
     """False: a client command, which follows etcdctl. It has the global flags and ETCDCTL_* variables, may be
     abbreviated, and checks its own arguments, with etcdctl's exit codes.

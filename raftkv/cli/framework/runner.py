@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from raftkv.cli.framework.command import Command, Group, Program, find, flags_of
+from raftkv.cli.framework.command import SIMPLE_ONLY, Command, Group, Program, find, flags_of
 from raftkv.cli.framework.connection import GLOBAL, print_global_flags, with_environment
 from raftkv.cli.framework.failures import ArgumentError, translating_client_errors
 from raftkv.cli.framework.flags import Flag, ParsedArgs, first_positional, read, see_help
@@ -117,7 +117,7 @@ def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
         args = with_environment(args, os.environ)
         if args["debug"]:
             print_global_flags(args)
-        session = Session(args, command.formats)
+        session = Session(args, SIMPLE_ONLY if command.is_extension else command.formats)
     with translating_client_errors(command.failure_code):
         return _load(command, path)(session) or EXIT_OK
 

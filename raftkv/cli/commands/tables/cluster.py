@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.framework.command import EVERY_FORMAT, SIMPLE_ONLY, TABLES, WITHOUT_FIELDS, Command, Group
+from raftkv.cli.framework.command import EVERY_FORMAT, TABLES, WITHOUT_FIELDS, Command, Group
 from raftkv.cli.framework.connection import PASSWORD_FILE
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag
 
@@ -62,8 +62,7 @@ MEMBER: Final = Group(
             "command prints how to start it, waits until it has caught up, and promotes it. If it is interrupted, run "
             "it again to resume. It rejects a replacement that would lose quorum.",
             ("raftkv member replace n3 http://10.0.0.4:2380",),
-            SIMPLE_ONLY,
-            _ID,
+            takes=_ID,
             is_extension=True,
         ),
     ),
@@ -122,8 +121,7 @@ QUOTA: Final = Group(
             "Only live keys count, before compression. A write that would exceed a limit is rejected; deletes and "
             "writes under other prefixes continue. With authentication it needs root.",
             ("raftkv quota set /registry/events/ --bytes 1GiB --keys 500000",),
-            SIMPLE_ONLY,
-            ("key",),
+            takes=("key",),
             is_extension=True,
         ),
         Command(
@@ -132,7 +130,6 @@ QUOTA: Final = Group(
             "List the quotas and their usage",
             "quota:list_quotas",
             details="In a pipe the columns are: bytes, their limit, keys, their limit, prefix. 0 means no limit.",
-            formats=SIMPLE_ONLY,
             is_extension=True,
         ),
         Command(
@@ -140,7 +137,6 @@ QUOTA: Final = Group(
             "PREFIX",
             "Remove the quota of a prefix",
             "quota:remove",
-            formats=SIMPLE_ONLY,
             takes=("key",),
             is_extension=True,
         ),
@@ -233,7 +229,7 @@ IMPORT: Final = Command(
     "Exit codes: 0 complete, 1 failed, 6 clients are still writing to the source, 7 the clusters differ, 8 another "
     "import has taken over, 130 stopped. After any code but 0, run it again to resume.",
     ("raftkv import --from http://10.0.0.1:2379 --endpoints 10.0.1.1:2379",),
-    SIMPLE_ONLY,
+    is_extension=True,
 )
 STATUS: Final = Command(
     "status",
@@ -243,7 +239,6 @@ STATUS: Final = Command(
     details="It queries every member, including those not in --endpoints. Exit codes: 0 healthy, 6 working but "
     "needs attention, 7 not accepting writes, 1 no member responds.",
     examples=("raftkv status", "raftkv status -o json --endpoints 10.0.0.1:2379"),
-    formats=SIMPLE_ONLY,
     is_extension=True,
 )
 DU: Final = Command(
@@ -260,8 +255,7 @@ DU: Final = Command(
     "frequent writes. On a terminal a prefix includes those below it. In a pipe it does not, and the columns are: "
     "bytes, keys, revisions, prefix; the last line is the total.",
     ("raftkv du", "raftkv du /registry/ --depth 1 --sort revisions"),
-    SIMPLE_ONLY,
-    ("key",),
+    takes=("key",),
     is_extension=True,
 )
 TOP: Final = Command(
@@ -280,7 +274,6 @@ TOP: Final = Command(
     "it needs root. In a "
     "pipe the columns are: prefix or client, writes, reads, bytes in, bytes out, all per second, and the name.",
     ("raftkv top", "raftkv top --depth 3 --interval 10s"),
-    SIMPLE_ONLY,
     is_extension=True,
 )
 WATCHERS: Final = Command(
@@ -291,6 +284,5 @@ WATCHERS: Final = Command(
     (Flag("limit", "print only the N watchers that are furthest behind", NUMBER),),
     "With authentication it needs root. In a pipe the columns are: member, client, keys, revisions behind, bytes "
     "queued for the client.",
-    formats=SIMPLE_ONLY,
     is_extension=True,
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.framework.command import SIMPLE_ONLY, WITHOUT_PROTOBUF, Command, Group
+from raftkv.cli.framework.command import WITHOUT_PROTOBUF, Command, Group
 from raftkv.cli.framework.failures import EXIT_BAD_CONNECTION
 from raftkv.cli.framework.flags import LIST, NUMBER, TEXT, Flag
 
@@ -60,8 +60,7 @@ LS: Final = Command(
     "Keys are grouped up to the next slash after PREFIX, so end PREFIX with a slash to look inside it. Only keys that "
     "you may read are listed and counted. In a pipe the columns are: key or prefix, number of keys, name.",
     ("raftkv ls", "raftkv ls /registry/", "raftkv ls jobs/ -o json"),
-    SIMPLE_ONLY,
-    ("key", ""),
+    takes=("key", ""),
     is_extension=True,
 )
 PUT: Final = Command(
@@ -145,8 +144,7 @@ HISTORY: Final = Command(
     "It shows the client if the members write an audit log, and the field manager of a Kubernetes object. In a "
     "pipe the columns are: revision, time, put or delete, version, bytes, lease, client or manager.",
     ("raftkv history greeting", "raftkv history greeting --audit-log /var/log/raftkv/audit.log"),
-    SIMPLE_ONLY,
-    ("key",),
+    takes=("key",),
     is_extension=True,
 )
 DIFF: Final = Command(
@@ -157,8 +155,7 @@ DIFF: Final = Command(
     (_SHOW_SECRETS,),
     "Without revisions it shows the last change. With 5.. it shows everything that changed since revision 5.",
     ("raftkv diff greeting", "raftkv diff greeting 5..9"),
-    SIMPLE_ONLY,
-    ("key", ""),
+    takes=("key", ""),
     is_extension=True,
 )
 UNDELETE: Final = Command(
@@ -176,8 +173,7 @@ UNDELETE: Final = Command(
     "It reads the history, so it works only until that is compacted. Existing keys are not changed. Keys whose lease "
     "has expired stay deleted.",
     ("raftkv undelete --prefix jobs/ --at '10 minutes ago'", "raftkv undelete greeting --rev 48102"),
-    SIMPLE_ONLY,
-    ("key",),
+    takes=("key",),
     is_extension=True,
 )
 FILL_REGISTRY: Final = Command(
@@ -188,7 +184,6 @@ FILL_REGISTRY: Final = Command(
     details="They are what a real API server stored. If there are keys under /registry/ already, nothing is written. "
     "Delete the objects before a control plane uses this store.",
     examples=("raftkv fill-registry", "raftkv get /registry/configmaps/shop/web --decode"),
-    formats=SIMPLE_ONLY,
     is_extension=True,
 )
 LEASE: Final = Group(
