@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-import signal
-import ssl
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,10 +16,10 @@ from raftkv.config.urls import Url, with_scheme
 from raftkv.display import units
 from raftkv.errors import StartError, UsageError
 from raftkv.system.paths import exists, is_directory
+from raftkv.system.scratch import remove_on_signal
 from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
 
 if TYPE_CHECKING:
-    from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.cli.framework.session import Session
     from raftkv.storage.backend.space.volume import Volume
     from raftkv.tools.doctor.disk import Timing
@@ -31,25 +28,9 @@ if TYPE_CHECKING:
 EXIT_UNFIT: Final = 1
 
 
-@contextmanager
-def _signals_as_interrupts() -> Iterator[None]:
-    """Turns SIGTERM and SIGHUP into KeyboardInterrupt, so that the temporary files are removed."""
-    # A signal that is already ignored, for example by nohup, stays ignored.
-    handlers = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGHUP)}
-    handlers = {number: handler for number, handler in handlers.items() if handler is not signal.SIG_IGN}
-    for number in handlers:
-        signal.signal(number, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
-
-
 # --- disk -------------------------------------------------------------------------------------------------------------
 
 
-@_signals_as_interrupts()
 def disk(session: Session) -> int:
     """Raises StartError if nothing can be measured."""
     from raftkv.storage.backend.space.volume import volume_of
@@ -60,6 +41,7 @@ def disk(session: Session) -> int:
     if not 0 < args["size"] <= MAX_WRITE_BYTES:
         raise UsageError(f"--size: {args['size']} is not a number of bytes from 1 to {MAX_WRITE_BYTES:,}")
     directory: Path = args["dir"] or Path()
+    remove_on_signal()
     try:
         _reject_unusable(directory)
         volume = volume_of(directory)
@@ -149,24 +131,23 @@ def _disk_json(directory: Path, write_bytes: int, volume: Volume, timing: Timing
         "write_bytes": write_bytes,
         "elapsed_s": timing.elapsed_s,
         "syncs_per_s": timing.syncs_per_s,
-        "fsync": timing.fsync.as_json(),
+        "fsync": timing.fsync._asdict(),
     }
 
 
 # --- network ----------------------------------------------------------------------------------------------------------
 
 
-@_signals_as_interrupts()
 def network(session: Session) -> int:
     from raftkv.tools.doctor.network import findings, measure
 
     args = session.args
     scheme = "https" if tls_flags_set(args) else "http"
-    calls = [(url, _tls_context(url, args)) for url in (_url(text, scheme) for text in args.positional)]
+    calls = [(url, tls_for(url, args)) for url in (_url(text, scheme) for text in args.positional)]
     measured = []
-    for url, context in calls:
+    for url, tls in calls:
         with progress_bar(args, str(url), of_bytes=False) as progress:
-            measured.append(measure(url, args["duration"], context, progress))
+            measured.append(measure(url, args["duration"], tls.current().context if tls else None, progress))
     found = findings(measured)
     if args["output"] == "json":
         _say(json.dumps({"endpoints": [_endpoint_json(each) for each in measured]} | _verdict_json(found)))
@@ -187,15 +168,6 @@ def _url(text: str, scheme: str) -> Url:
     return url
 
 
-def _tls_context(url: Url, args: ParsedArgs) -> ssl.SSLContext | None:
-    tls = tls_for(url, args)
-    if tls is None:
-        return None
-    context = tls.current().context
-    context.set_alpn_protocols(["http/1.1"])  # no other caller uses this context; calls between members offer h2
-    return context
-
-
 def _endpoint_text(measured: RoundTrips | NoResponse) -> str:
     from raftkv.tools.doctor.network import NoResponse
 
@@ -214,7 +186,7 @@ def _endpoint_json(measured: RoundTrips | NoResponse) -> dict[str, Any]:
     return {
         "url": str(measured.url),
         "connect_s": measured.connect_s,
-        "round_trip": measured.round_trip.as_json(),
+        "round_trip": measured.round_trip._asdict(),
     }
 
 

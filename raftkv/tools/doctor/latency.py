@@ -30,9 +30,6 @@ class Latencies(NamedTuple):
         p50_s, p90_s, p99_s = (ordered[rank] for rank in ranks)
         return cls(len(ordered), p50_s, p90_s, p99_s, ordered[-1])
 
-    def as_json(self) -> dict[str, float]:
-        return dict(self._asdict())
-
 
 class Finding(NamedTuple):
     """One result of a check."""

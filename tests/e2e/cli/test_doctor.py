@@ -200,9 +200,10 @@ def test_interrupted(number: signal.Signals, tmp_path: Path) -> None:
             assert process.poll() is None
             time.sleep(0.02)
         process.send_signal(number)
-        assert process.wait(PATIENCE_S) == 130
+        is_ctrl_c = number is signal.SIGINT
+        assert process.wait(PATIENCE_S) == (130 if is_ctrl_c else -number)
         assert process.stderr is not None
-        assert process.stderr.read() == b"raftkv: interrupted\n"
+        assert process.stderr.read() == (b"raftkv: interrupted\n" if is_ctrl_c else b"")
     assert list(tmp_path.iterdir()) == []
 
 
