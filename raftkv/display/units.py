@@ -11,6 +11,11 @@ def size(size_bytes: int) -> str:
     return f"{tenths / 10:.1f} {units[power]}" if tenths < 100 else f"{tenths / 10:.0f} {units[power]}"
 
 
+def milliseconds(seconds: float | None) -> str:
+    """For a table: 1.5 ms, or a dash if it is unknown."""
+    return "-" if seconds is None else f"{seconds * 1000:.1f} ms"
+
+
 def counted(number: int, noun: str) -> str:
     """1 key, 2 keys."""
     return f"{number:,} {noun}{'s' * (number != 1)}"

@@ -29,7 +29,7 @@ from raftkv.cli.framework.connection import (
 )
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.cli.framework.progress import progress_bar
-from raftkv.cli.output.stdio import write_stderr, write_stdout
+from raftkv.cli.output.stdio import say, write_stderr, write_stdout
 from raftkv.cli.output.timestamps import format_time, parse_time
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.encryption import Recipients
@@ -48,10 +48,6 @@ _STDOUT: Final = "-"
 _MAX_THREADS: Final = 16
 """More than the service has tasks, so that a log file never waits for a thread. The default can be as low as 5."""
 _PASSWORD_HINT: Final = "Put it in ETCDCTL_PASSWORD or --password-file"
-
-
-def _say(text: str) -> None:
-    write_stdout(f"{text}\n")
 
 
 # --- run --------------------------------------------------------------------------------------------------------------
@@ -97,9 +93,9 @@ def run(session: Session) -> None:
         asyncio.run(work())
     finally:
         setup.teardown(handlers)
-    _say(f"The backup in {target} has everything up to revision {health.revision}.")
+    say(f"The backup in {target} has everything up to revision {health.revision}.")
     if health.has_unchecked_base:
-        _say("Its snapshot could not be read back. Allow that, or no old file will expire.")
+        say("Its snapshot could not be read back. Allow that, or no old file will expire.")
 
 
 def _check_drill_keys(args: ParsedArgs, recipients: Recipients) -> None:
@@ -218,14 +214,14 @@ def list_ranges(session: Session) -> None:
             }
             for each, span in spans
         ]
-        _say(json.dumps(rows))
+        say(json.dumps(rows))
         return
     if not spans:
-        _say(f"{target} has no complete backup.")
+        say(f"{target} has no complete backup.")
     for each, span in spans:
         first, history = span.bases[0], f", history {each.name}" if len(generations) > 1 else ""
         times = f"from {time_text(first.made_s)} to {time_text(span.complete_s)} or later"
-        _say(f"revisions {first.revision} to {span.revision}, {times}{history}")
+        say(f"revisions {first.revision} to {span.revision}, {times}{history}")
     for paragraph in _left_behind(target, generations):
         write_stderr(f"{paragraph}\n")
 
@@ -252,14 +248,14 @@ def verify(session: Session) -> None:
         )
     if args["full"] and not verified.restored:
         raise StartError("every snapshot expired before it was restored", "Try again, or raise the service's --keep")
-    _say(f"{verified.files} files with {verified.size_bytes:,} bytes are intact and form an unbroken chain.")
+    say(f"{verified.files} files with {verified.size_bytes:,} bytes are intact and form an unbroken chain.")
     if not identities.files and any(base.recipients for each in generations for base in each.bases):
-        _say("They are encrypted, and no key was checked. To check that yours can restore them, pass --identity.")
+        say("They are encrypted, and no key was checked. To check that yours can restore them, pass --identity.")
     if verified.restored:
-        _say(f"Restored {verified.restored} of the snapshots and replayed the log after them: the state hashes match.")
+        say(f"Restored {verified.restored} of the snapshots and replayed the log after them: the state hashes match.")
     trace(target, generations, args["work-dir"], identities)
     for paragraph in _left_behind(target, generations):
-        _say(paragraph)
+        say(paragraph)
     # Untraced ones do not count: most likely only a gap separates them, which cannot be shown without their key.
     ends = [each for each in last_states(generations) if each.is_traced]
     if args["max-age"] is not None and len(ends) > 1:
@@ -287,7 +283,7 @@ def remove(session: Session) -> None:
     if not args["history"]:
         raise UsageError("--history is missing", "`raftkv backup list` prints the histories that never expire")
     files = remove_histories(open_target(args.positional[0]), args["history"])
-    _say(f"Removed {', '.join(dict.fromkeys(args['history']))}: {files:,} files.")
+    say(f"Removed {', '.join(dict.fromkeys(args['history']))}: {files:,} files.")
 
 
 # --- restore ----------------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.framework.connection import tls_flags_set, tls_for
 from raftkv.cli.framework.program import EXIT_OK
 from raftkv.cli.framework.progress import progress_bar
-from raftkv.cli.output.stdio import write_stdout
+from raftkv.cli.output.stdio import say
 from raftkv.config.urls import Url, with_scheme
 from raftkv.display import units
 from raftkv.errors import StartError, UsageError
@@ -54,10 +54,10 @@ def disk(session: Session) -> int:
         raise StartError(f"{directory} cannot be measured: {failure}") from failure
     found = findings(volume, timing)
     if args["output"] == "json":
-        _say(json.dumps(_disk_json(directory, args["size"], volume, timing) | _verdict_json(found)))
+        say(json.dumps(_disk_json(directory, args["size"], volume, timing) | _verdict_json(found)))
     else:
-        _say(_disk_text(directory, args["size"], volume, timing))
-        _say(_verdict_text(found, f"suitable for a member: fsync p99 is {milliseconds(timing.fsync.p99_s)}"))
+        say(_disk_text(directory, args["size"], volume, timing))
+        say(_verdict_text(found, f"suitable for a member: fsync p99 is {milliseconds(timing.fsync.p99_s)}"))
     return _exit_code(found)
 
 
@@ -150,10 +150,10 @@ def network(session: Session) -> int:
             measured.append(measure(url, args["duration"], tls.current().context if tls else None, progress))
     found = findings(measured)
     if args["output"] == "json":
-        _say(json.dumps({"endpoints": [_endpoint_json(each) for each in measured]} | _verdict_json(found)))
+        say(json.dumps({"endpoints": [_endpoint_json(each) for each in measured]} | _verdict_json(found)))
     else:
-        _say(_rows_text({str(each.url): _endpoint_text(each) for each in measured}))
-        _say(_verdict_text(found, "suitable for a cluster with the default timeouts"))
+        say(_rows_text({str(each.url): _endpoint_text(each) for each in measured}))
+        say(_verdict_text(found, "suitable for a cluster with the default timeouts"))
     return _exit_code(found)
 
 
@@ -224,7 +224,3 @@ def _verdict_json(found: Sequence[Finding]) -> dict[str, Any]:
 
 def _exit_code(found: Sequence[Finding]) -> int:
     return EXIT_UNFIT if any(finding.problem for finding in found) else EXIT_OK
-
-
-def _say(text: str) -> None:
-    write_stdout(f"{text}\n")

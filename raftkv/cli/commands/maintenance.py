@@ -26,7 +26,7 @@ from raftkv.client._methods import (
     STATUS,
     Method,
 )
-from raftkv.display.units import size
+from raftkv.display.units import milliseconds, size
 from raftkv.errors import require_linux
 from raftkv.pb import rpc_pb2
 from raftkv.tools.remedies import described, remedy
@@ -141,7 +141,7 @@ def _print_health(session: Session, found: Sequence[Health]) -> None:
         from raftkv.cli.output.pretty import Column, table
 
         columns = (Column("ENDPOINT", "bold"), Column("HEALTH"), Column("TOOK", is_number=True))
-        table(columns, [(each.endpoint, each.error or "healthy", f"{each.took_s * 1000:.1f} ms") for each in found])
+        table(columns, [(each.endpoint, each.error or "healthy", milliseconds(each.took_s)) for each in found])
     else:
         for each in found:
             if each.error:

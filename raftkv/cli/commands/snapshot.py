@@ -27,7 +27,7 @@ from raftkv.cli.framework.connection import (
 from raftkv.cli.framework.failures import failing_on_closed_output, print_error, translating_storage_errors
 from raftkv.cli.framework.program import program_name
 from raftkv.cli.framework.progress import progress_bar
-from raftkv.cli.output.stdio import write_stderr, write_stdout
+from raftkv.cli.output.stdio import say, write_stderr, write_stdout
 from raftkv.config.urls import Url, with_scheme
 from raftkv.display import units
 from raftkv.errors import StartError, UsageError, require_linux
@@ -134,7 +134,7 @@ def save(session: Session) -> None:
         raise UsageError(f"--data-dir is for a stopped member, {online[0]} for a running one", "Use only one of them")
     save_to = partial(_save_offline if args.has("data-dir") else _save_online, args, recipients_of(args))
     if file is not None:
-        _say(save_to(file, str(file)))
+        say(save_to(file, str(file)))
         return
     if sys.stdout is None or sys.stdout.isatty():
         raise UsageError("- writes the snapshot to standard output, which is a terminal or closed", "Redirect it")
@@ -309,28 +309,24 @@ class _Column(NamedTuple):
 def _print_as_etcdutl(form: str, *columns: _Column) -> None:
     cells = [each.text or str(each.value) for each in columns]
     if form == "json":
-        _say(json.dumps({each.json_name: each.value for each in columns}, separators=(",", ":")))
+        say(json.dumps({each.json_name: each.value for each in columns}, separators=(",", ":")))
     elif form == "fields":
-        _say("\n".join(f'"{each.field_name}" : {each.value}' for each in columns))
+        say("\n".join(f'"{each.field_name}" : {each.value}' for each in columns))
     elif form == "table":
         from raftkv.cli.output.gotable import table_lines
 
-        _say("\n".join(table_lines([each.heading for each in columns], [cells])))
+        say("\n".join(table_lines([each.heading for each in columns], [cells])))
     else:
-        _say(", ".join(cells))
+        say(", ".join(cells))
 
 
 _WIDE: Final = 1000
-"""The screen width to assume for the table. On a narrow screen Rich would truncate the numbers."""
+"""The screen width to assume for the table. On a narrow screen the numbers would be wrapped."""
 
 
 def _print_table(status: SnapshotStatus) -> None:
-    from rich.box import ASCII
-    from rich.table import Table
+    from raftkv.cli.output.pretty import Column, Screen, table
 
-    from raftkv.cli.output.pretty import Screen, mark
-
-    table = Table(box=ASCII, show_edge=False)
     cells = {
         "HASH": f"{status.hash:x}",
         "REVISION": str(status.revision),
@@ -340,10 +336,7 @@ def _print_table(status: SnapshotStatus) -> None:
         "VERSION": status.version,
         "SHA-256": "matches" if status.verified else "none",
     }
-    for heading in cells:
-        table.add_column(heading, justify="right")
-    table.add_row(*(mark(cell, "") for cell in cells.values()))
-    Screen(width=_WIDE).print(table)
+    table([Column(title, is_number=True) for title in cells], [list(cells.values())], Screen(width=_WIDE))
 
 
 def hashkv(session: Session) -> None:
@@ -441,7 +434,3 @@ def _describe_restored(data_dir: Path, name: str, restored: Restored, bump: int 
     flags = f"--name={shlex.quote(name)} --data-dir={shlex.quote(str(data_dir))}"
     lines.append(f"{others}Start it: {'raftkv serve' if program_name() == 'raftkv' else 'etcd'} {flags} ...")
     return "\n".join(lines)
-
-
-def _say(text: str) -> None:
-    write_stdout(f"{text}\n")

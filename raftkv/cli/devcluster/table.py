@@ -28,7 +28,7 @@ _COLUMNS: Final[dict[str, tuple[bool, Cell]]] = {
     "APPLIED": (True, lambda row: _number(row.applied)),
     "LAG": (True, lambda row: _number(row.lag)),
     "DB SIZE": (True, lambda row: _size(row.db_size_bytes)),
-    "RTT": (True, lambda row: _milliseconds(row.rtt_s)),
+    "RTT": (True, lambda row: units.milliseconds(row.rtt_s)),
     "PID": (True, lambda row: _number(row.pid)),
     "ID": (True, lambda row: row.id or _NOTHING),
 }
@@ -48,10 +48,6 @@ def _number(value: int | None) -> str:
 
 def _size(size_bytes: int | None) -> str:
     return _NOTHING if size_bytes is None else units.size(size_bytes)
-
-
-def _milliseconds(seconds: float | None) -> str:
-    return _NOTHING if seconds is None else f"{seconds * 1000:.1f} ms"
 
 
 def headline(view: View) -> str:

@@ -13,6 +13,10 @@ def write_stdout(text: str) -> None:
     sys.stdout.write(visible(text) if sys.stdout.isatty() else text)
 
 
+def say(text: str) -> None:
+    write_stdout(f"{text}\n")
+
+
 def write_stderr(text: str) -> None:
     """Always escaped: if it is not a terminal, it is somebody's log."""
     sys.stderr.write(visible(text))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.output.quotas import print_quotas
 from raftkv.display.escape import visible_line
-from raftkv.display.units import rough_duration, size
+from raftkv.display.units import milliseconds, rough_duration, size
 from raftkv.observability.health.links import UNKNOWN, is_replicating, link_between, links
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
@@ -108,7 +108,7 @@ def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
         _store(member.report),
         _behind(view, member),
         _fsync(member),
-        _milliseconds(round_trip_s(member)),
+        milliseconds(round_trip_s(member)),
         "-" if expiry_s is None else _days((expiry_s - now_s) / 86400),
         version_of(member),
         _ago(last_scrub_s(member), now_s),
@@ -124,7 +124,7 @@ def _behind(view: ClusterView, member: MemberView) -> str:
 def _fsync(member: MemberView) -> str:
     for name, seconds in (("p99", latest_sync_p99_s(member)), ("mean", sync_mean_s(member))):
         if seconds is not None:
-            return f"{name} {_milliseconds(seconds)}"
+            return f"{name} {milliseconds(seconds)}"
     return "-"
 
 
@@ -132,7 +132,7 @@ def _link(source: MemberView, target: MemberView) -> str:
     if source is target:
         return "-"
     link = link_between(source, target)
-    return link.fault or (link.state if link.round_trip_s is None else _milliseconds(link.round_trip_s))
+    return link.fault or (link.state if link.round_trip_s is None else milliseconds(link.round_trip_s))
 
 
 def _ago(time_s: float | None, now_s: float) -> str:
@@ -152,7 +152,3 @@ def _days(days: float) -> str:
 def _store(report: Report) -> str:
     share = f", {quota_fraction(report):.0%}" if quota_bytes(report) else ""
     return f"{size(used_bytes(report))}{share}"
-
-
-def _milliseconds(seconds: float | None) -> str:
-    return "-" if seconds is None else f"{seconds * 1000:.1f} ms"
