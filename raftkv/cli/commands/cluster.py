@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.devcluster import table
@@ -146,15 +147,8 @@ def _progress() -> Iterator[Callable[[str], None]]:
 
         with Console().status("starting") as spinner:
             yield spinner.update
-        return
-    printed: set[str] = set()
-
-    def print_once(line: str) -> None:
-        if line not in printed:
-            printed.add(line)
-            _say(line)
-
-    yield print_once
+    else:
+        yield cache(_say)
 
 
 # --- status -----------------------------------------------------------------------------------------------------------

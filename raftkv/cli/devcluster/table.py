@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.display import units
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 _NOTHING: Final = "-"
 
 Cell = Callable[[Row], str]
+Styled = tuple[str, str]
+"""A line, and its style on a terminal."""
 
 _COLUMNS: Final[dict[str, tuple[bool, Cell]]] = {
     "MEMBER": (False, lambda row: row.name),
@@ -66,22 +68,41 @@ def headline(view: View) -> str:
 
 def as_text(view: View) -> str:
     """A line for each member, then alarms, faults and how to undo them, then the headline."""
-    lines = [list(_COLUMNS), *([cell(row) for _, cell in _COLUMNS.values()] for row in view.rows)]
-    widths = [max(len(line[at]) for line in lines) for at in range(len(_COLUMNS))]
-    rights = [right for right, _ in _COLUMNS.values()]
-    aligned = ["  ".join(_aligned(*each) for each in zip(line, widths, rights, strict=True)) for line in lines]
-    notes = [*(f"alarm: {visible_line(alarm)}" for alarm in view.alarms), *_not_serving(view)]
-    return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, *view.faults, *view.advice, headline(view)])
+    return "".join(f"{line}\n" for line, _style in (*_table(view, has_ids=True), *_notes(view)))
 
 
-def _not_serving(view: View) -> list[str]:
-    return [
-        visible_line(f"{row.name} does not serve: {row.why_not_serving}") for row in view.rows if row.why_not_serving
-    ]
+def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableType:
+    """The same for a terminal with `width` columns, followed by the newest events."""
+    from rich.console import Group
+    from rich.text import Text
+
+    table = _table(view, has_ids=width >= _MIN_WIDTH_FOR_IDS)
+    return Group(
+        *(Text(*each, no_wrap=True, overflow="ellipsis") for each in table),
+        *(Text(*each) for each in _notes(view)),
+        *(Text(visible_line(line), "dim") for line in changes),
+    )
 
 
-def _aligned(text: str, width: int, right: bool) -> str:
-    return text.rjust(width) if right else text.ljust(width)
+def _table(view: View, *, has_ids: bool) -> Iterator[Styled]:
+    columns = []
+    for title, (is_right, cell) in _COLUMNS.items():
+        if has_ids or title != "ID":
+            cells = [title, *map(cell, view.rows)]
+            width = max(map(len, cells))
+            columns.append([each.rjust(width) if is_right else each.ljust(width) for each in cells])
+    styles = (_STYLES.get(row.state_text, "bold green" if row.name == view.leader else "") for row in view.rows)
+    return zip(map("  ".join, zip(*columns, strict=True)), ("bold", *styles), strict=True)
+
+
+def _notes(view: View) -> Iterator[Styled]:
+    yield from ((f"alarm: {visible_line(alarm)}", "bold red") for alarm in view.alarms)
+    for row in view.rows:
+        if row.why_not_serving:
+            yield visible_line(f"{row.name} does not serve: {row.why_not_serving}"), "yellow"
+    yield from ((line, "yellow") for line in view.faults)
+    yield from ((line, "") for line in view.advice)
+    yield headline(view), "" if view.leader else "bold red"
 
 
 def as_json(view: View, cluster: LocalCluster) -> str:
@@ -96,24 +117,3 @@ def _json_row(row: Row, cluster: LocalCluster) -> dict[str, Any]:
     assert member is not None, "a view of this cluster"
     addresses = {"client_url": member.client_url, "peer_url": member.peer_url, "log": str(member.log)}
     return {key: value for key, value in vars(row).items() if key != "page"} | addresses | {"page": row.page}
-
-
-def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableType:
-    """For a terminal with `width` columns; the newest events are below the table."""
-    from rich.console import Group
-    from rich.table import Table
-    from rich.text import Text
-
-    columns = {title: column for title, column in _COLUMNS.items() if title != "ID" or width >= _MIN_WIDTH_FOR_IDS}
-    table = Table(box=None, padding=(0, 1), pad_edge=False, header_style="bold")
-    for title, (right, _) in columns.items():
-        table.add_column(title, justify="right" if right else "left", no_wrap=True, overflow="ellipsis")
-    for row in view.rows:
-        style = _STYLES.get(row.state_text, "bold green" if row.name == view.leader else "")
-        table.add_row(*(cell(row) for _, cell in columns.values()), style=style)
-    parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
-    parts += [Text(f"alarm: {visible_line(alarm)}", style="bold red") for alarm in view.alarms]
-    parts += [Text(line, style="yellow") for line in (*_not_serving(view), *view.faults)]
-    parts += [Text(line) for line in view.advice]
-    parts += [Text(visible_line(line), style="dim") for line in changes]
-    return Group(*parts)
