@@ -6,7 +6,7 @@ import asyncio
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
@@ -20,19 +20,8 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
 
 
-class Display(Protocol):
-    interval_s: float
-
-    def show(self, progress: Progress) -> None: ...
-
-    def say(self, text: str) -> None:
-        """Print a message for the user."""
-
-    def close(self) -> None: ...
-
-
-class Lines:
-    """For a pipe."""
+class Display:
+    """For a pipe: lines of text."""
 
     interval_s = 10.0
 
@@ -43,6 +32,7 @@ class Lines:
         self.say(progress.text())
 
     def say(self, text: str) -> None:
+        """Print a message for the user."""
         self._out.line(text)
         self._out.flush()
 
@@ -50,13 +40,10 @@ class Lines:
         pass
 
 
-class Objects:
+class Objects(Display):
     """For programs: one JSON object a line."""
 
     interval_s = 1.0
-
-    def __init__(self, out: Output) -> None:
-        self._out: Final = out
 
     def show(self, progress: Progress) -> None:
         self._out.json(progress.as_json())
@@ -65,20 +52,18 @@ class Objects:
     def say(self, text: str) -> None:
         write_stderr(f"{text}\n")
 
-    def close(self) -> None:
-        pass
 
-
-class Terminal:
+class Terminal(Display):
     """A progress bar, with messages above it."""
 
     interval_s = 0.2
 
-    def __init__(self) -> None:
+    def __init__(self, out: Output) -> None:
         from rich.console import Console
         from rich.progress import BarColumn, SpinnerColumn, TextColumn
         from rich.progress import Progress as Bar
 
+        super().__init__(out)
         self._bar: Final = Bar(
             SpinnerColumn(),
             TextColumn("{task.description}", markup=False),
@@ -108,7 +93,7 @@ class Terminal:
 def display_for(out: Output) -> Display:
     if out.form is Format.NATIVE_JSON:
         return Objects(out)
-    return Terminal() if out.is_pretty and sys.stderr.isatty() else Lines(out)
+    return Terminal(out) if out.is_pretty and sys.stderr.isatty() else Display(out)
 
 
 async def show(display: Display, progress: Progress, sides: Sequence[Side]) -> None:
