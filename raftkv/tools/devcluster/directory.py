@@ -30,7 +30,6 @@ from raftkv.system.paths import contents, exists
 from raftkv.tools.devcluster.faults import Faults
 from raftkv.tools.devcluster.processes import DetachedProcess
 
-SIZES: Final = (3, 5)
 DEFAULT_SIZE: Final = 3
 DEFAULT_BASE_PORT: Final = 2379
 """The default client port, so that clients reach m1 without --endpoints."""

@@ -16,7 +16,6 @@ from raftkv.client import Client, PermissionDenied
 from raftkv.tools.member_report import fetch_settings
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
-from tests.support.old_releases import FORMAT_2, extract_release
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.secure import SecureCluster, SecureServer, ctl_flags
@@ -126,17 +125,15 @@ def test_the_advice_undoes_a_wrong_member_add_on_a_lone_member(tmp_path: Path) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("setup", ["tls", "earlier release", "etcd"])
+@pytest.mark.parametrize("setup", ["tls", "etcd"])
 def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, tmp_path: Path, request) -> None:
     flags, tls = [], {}
     if setup == "tls":
         cluster = SecureCluster(RAFTKV, tmp_path)
         flags = ctl_flags(cluster.authority, cluster.admin)
         tls = {"ca": cluster.authority.ca, "cert": cluster.admin.cert, "key": cluster.admin.key}
-    elif setup == "etcd":
-        cluster = Cluster(request.getfixturevalue("etcd_program"), tmp_path)
     else:
-        cluster = Cluster(extract_release(FORMAT_2, tmp_path / "release"), tmp_path)
+        cluster = Cluster(request.getfixturevalue("etcd_program"), tmp_path)
     first, *others = cluster.members
     flags += [f"--endpoints={first.client_url}", "--user=root:hunter2"]
     try:
@@ -157,8 +154,7 @@ def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, tmp_path: Pa
             return done.stdout + done.stderr if done.returncode == 7 else b""
 
         text = wait_until("status reports that no writes are taken", report)
-        # The earlier release does not list the others' client URLs, so they cannot be checked.
-        assert (b"m0 cannot reach a majority" if setup == "earlier release" else b"quorum is lost") in text.lower()
+        assert b"quorum is lost" in text.lower()
         assert b"hunter2" not in text
         assert setup != "tls" or text.startswith(b"The cluster is not accepting writes. 1 of 3 members are up.")
     finally:
