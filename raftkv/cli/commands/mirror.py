@@ -12,6 +12,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
+from raftkv.cli.commands.requests import batches
 from raftkv.cli.framework.connection import client_arguments
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.outages import outlasting
@@ -26,9 +27,6 @@ if TYPE_CHECKING:
 
 REPORT_S: Final = 30.0
 """How often the number of copied changes is printed, as in etcdctl."""
-MAX_BYTES: Final = 1 << 20
-"""Keys and values per transaction of the initial copy; members accept 1.5 MiB by default. A larger value is sent
-alone."""
 KEYS_PER_PAGE: Final = 1000
 
 
@@ -71,17 +69,11 @@ class _Copy:
 
     def copy_existing(self, source: Client) -> int:
         """Copy the current keys, and return their revision."""
-        revision = size_bytes = 0
-        puts: list[Op] = []
+        revision = 0
         for page in self._pages(source):
             revision = revision or page.revision
-            for kv in page:
-                size_bytes += len(kv.key) + len(kv.value)
-                if size_bytes > MAX_BYTES:
-                    self._commit(puts)
-                    puts, size_bytes = [], len(kv.key) + len(kv.value)
-                puts.append(Op.put(self._new_key(kv.key), kv.value))
-        self._commit(puts)
+            for batch in batches(page, self._max_operations):
+                self._commit([Op.put(self._new_key(kv.key), kv.value) for kv in batch])
         self._is_running = True
         return revision
 

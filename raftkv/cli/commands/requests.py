@@ -5,16 +5,19 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.flags import ParsedArgs
 from raftkv.cli.framework.stdin import read_all
 from raftkv.cli.output.stdio import write_stderr
+from raftkv.client import KeyValue
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import rpc_pb2
 
+_MAX_BATCH_BYTES: Final = 1 << 20
+"""Keys and values per transaction; members accept 1.5 MiB by default. A larger value is sent alone."""
 _TARGETS: Final = {
     "": rpc_pb2.RangeRequest.KEY,
     "KEY": rpc_pb2.RangeRequest.KEY,
@@ -125,6 +128,21 @@ def interval_of(args: ParsedArgs, texts: Sequence[str]) -> tuple[bytes, bytes]:
     if is_prefix:
         return key or TO_THE_END, after_prefix(key)
     return (key or TO_THE_END, TO_THE_END) if is_open else (key, b"")
+
+
+def batches(kvs: Iterable[KeyValue], max_keys: int) -> Iterator[list[KeyValue]]:
+    """Groups that one transaction can put."""
+    batch: list[KeyValue] = []
+    size_bytes = 0
+    for kv in kvs:
+        kv_bytes = len(kv.key) + len(kv.value)
+        if batch and (len(batch) == max_keys or size_bytes + kv_bytes > _MAX_BATCH_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(kv)
+        size_bytes += kv_bytes
+    if batch:
+        yield batch
 
 
 def lease_id(text: str) -> int:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.commands.requests import interval
+from raftkv.cli.commands.requests import batches, interval
 from raftkv.cli.commands.revision_times import revision_at
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
 from raftkv.cli.output.stream import Format
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 MAX_OPERATIONS: Final = 128
 """Per transaction; etcd's default limit."""
-MAX_BYTES: Final = 1 << 20
-"""Keys and values per transaction; members accept 1.5 MiB by default. A larger value is sent alone."""
 
 
 @dataclass(slots=True)
@@ -53,7 +51,7 @@ def undelete(session: Session) -> None:
             if args["dry-run"]:
                 tally.restored += len(restorable)
                 continue
-            for batch in _batches(restorable):
+            for batch in batches(restorable, MAX_OPERATIONS):
                 _restore(client, batch, tally)
     except Compacted:
         point = f"revision {revision}" if revision else "the revision of that time"
@@ -81,20 +79,6 @@ def _missing(client: Client, old: Sequence[KeyValue]) -> list[KeyValue]:
         return []
     found = {kv.key for kv in client.scan(start=old[0].key, end=old[-1].key + b"\0", keys_only=True)}
     return [kv for kv in old if kv.key not in found]
-
-
-def _batches(kvs: Iterable[KeyValue]) -> Iterator[list[KeyValue]]:
-    batch: list[KeyValue] = []
-    size_bytes = 0
-    for kv in kvs:
-        kv_bytes = len(kv.key) + len(kv.value)
-        if batch and (len(batch) == MAX_OPERATIONS or size_bytes + kv_bytes > MAX_BYTES):
-            yield batch
-            batch, size_bytes = [], 0
-        batch.append(kv)
-        size_bytes += kv_bytes
-    if batch:
-        yield batch
 
 
 def _restore(client: Client, kvs: Sequence[KeyValue], tally: _Tally) -> None:
