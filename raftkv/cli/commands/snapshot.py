@@ -11,13 +11,14 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.commands.encryption import identities_of, recipients_of
 from raftkv.cli.commands.tables.backups import MEMBER_FLAGS
 from raftkv.cli.framework.connection import (
     CONNECTION_FLAGS,
-    TLS_FLAGS,
+    Login,
+    client_arguments,
     endpoints_of,
     login_of,
     tls_flags_set,
@@ -34,7 +35,6 @@ from raftkv.errors import StartError, UsageError, require_linux
 from raftkv.storage.encryption import HEAD_BYTES, Recipients, is_encrypted
 from raftkv.system.paths import exists, is_directory, is_file
 from raftkv.system.unnamed_file import unnamed_file
-from raftkv.tools.target import Credentials, Target
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
@@ -147,41 +147,35 @@ def _format_of(args: ParsedArgs) -> str:
     return args["format"] or ("raftkv" if program_name() == "raftkv" else "etcd")
 
 
-def targets_of(flags: ParsedArgs, args: ParsedArgs) -> list[Target]:
-    """The members to save from. `args`: `flags` with the ETCDCTL_* variables. Raises StartError."""
+def targets_of(flags: ParsedArgs, args: ParsedArgs) -> dict[Url, dict[str, Any]]:
+    """Member -> the arguments of its client. `args`: `flags` with the ETCDCTL_* variables. Raises StartError."""
     # Without a scheme, the flag --insecure-skip-tls-verify selects TLS, but its variable does not.
     prefers_tls = (
         tls_flags_set(flags) or args["cacert"] or args["cert"] or args["key"] or not args["insecure-transport"]
     )
     scheme = "https" if prefers_tls else "http"
     try:
-        urls = list(dict.fromkeys(Url.parse(with_scheme(each, scheme).rstrip("/")) for each in endpoints_of(args)))
+        urls = [Url.parse(with_scheme(each, scheme).rstrip("/")) for each in endpoints_of(args)]
     except ValueError as error:
         raise UsageError(f"--endpoints: {error}") from None
     tls_url = next((url for url in urls if url.is_tls), None)
     # Checked here so that errors name the flags. A plaintext URL conflicts with TLS flags, but not with variables.
     tls_for(tls_url or urls[0], args if tls_url else flags)
-    plain = Target(
-        urls[0], _credentials(flags, args), args["dial-timeout"] or None, token=args["auth-jwt-token"] or None
-    )
-    cacert, cert, key, skips_verification = (args[flag.name] or None for flag in TLS_FLAGS)
-    secure = plain._replace(cacert=cacert, cert=cert, key=key, verify=not skips_verification)
-    return [(secure if url.is_tls else plain)._replace(url=url) for url in urls]
+    login = _login(flags, args)
+    return {url: client_arguments(args, [str(url)], login) for url in urls}
 
 
-def _credentials(flags: ParsedArgs, args: ParsedArgs) -> Credentials | None:
+def _login(flags: ParsedArgs, args: ParsedArgs) -> Login:
     """`args`: `flags` with the variables. Raises StartError."""
     if flags["password"] and not args["user"]:
         raise UsageError("--password needs --user")
     if ":" in args["user"]:  # ETCDCTL_USER=NAME:PASSWORD overrides ETCDCTL_PASSWORD
         args = args.with_values({**args.values, "password": flags["password"]})
     login = login_of(args)
-    user, password = login.user, login.current_password()
-    if user is None or password is None:
-        return None
-    if os.fsencode(user + password).decode(errors="replace") != user + password:
+    text = f"{login.user}{login.password}"
+    if os.fsencode(text).decode(errors="replace") != text:
         raise UsageError("--user: the name or the password is not UTF-8")
-    return Credentials(user, password)
+    return login
 
 
 def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | int, name: str) -> str:

@@ -8,25 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, aclosing
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.client import EtcdError, PermissionDenied, Unavailable
+from raftkv.client import AsyncClient, EtcdError, PermissionDenied, Unavailable
 from raftkv.client._errors import TEXT_LEARNER, cause_in, is_absent, is_sent_away
 from raftkv.client._methods import QUOTA_LIST
 from raftkv.client._starting import not_waiting_for_start
-from raftkv.errors import StartError
+from raftkv.errors import StartError, UsageError
 from raftkv.pb import quota_pb2
 from raftkv.rpc.causes import TEXT_UNCONFIRMED, Cause
 from raftkv.rpc.codes import Code
 from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
-    from raftkv.client import AsyncClient
     from raftkv.config.urls import Url
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotWriter
-    from raftkv.tools.target import Target
 
 REQUEST_S: Final = 5.0
 """How long a member has to confirm that it is current, without --command-timeout."""
@@ -76,7 +74,7 @@ class OnlineSave:
 
     def __init__(
         self,
-        targets: Sequence[Target],
+        targets: Mapping[Url, dict[str, Any]],
         open_writer: Callable[[], SnapshotWriter],
         progress: Progress | None,
         *,
@@ -84,8 +82,12 @@ class OnlineSave:
         allow_stale: bool,
         timeout_s: float | None,
     ) -> None:
-        """`open_writer` is called for each download. `timeout_s`: for everything; None: no limit."""
+        """`targets`: member -> the arguments of its client. `open_writer` is called for each download.
+        `timeout_s`: for everything; None: no limit."""
         self._targets = targets
+        first = next(iter(targets.values()))
+        self._dial_timeout_s: float = first["connect_timeout"] or 0.0
+        self._logs_in = first["user"] is not None
         self._open_writer = open_writer
         self._progress = progress
         self._own_format = own_format
@@ -98,7 +100,7 @@ class OnlineSave:
     async def run(self) -> Saved:
         """Raises StartError, CorruptionError, OSError; no file is left then."""
         limit = asyncio.timeout(self._timeout_s)
-        waits_until = time.monotonic() + (self._timeout_s or self._targets[0].dial_timeout_s or REQUEST_S)
+        waits_until = time.monotonic() + (self._timeout_s or self._dial_timeout_s or REQUEST_S)
         try:
             async with limit:
                 while (saved := await self._save()) is None:
@@ -129,7 +131,7 @@ class OnlineSave:
 
     async def _sources(self) -> AsyncGenerator[_Source]:
         """Best first. All members are queried concurrently, so that one that hangs does not delay the others."""
-        checks = [asyncio.ensure_future(self._confirm(target)) for target in self._targets]
+        checks = [asyncio.ensure_future(self._confirm(url)) for url in self._targets]
         try:
             while checks:
                 await asyncio.wait(checks[:1], timeout=min(HEAD_START_S, self._request_s / 4))
@@ -149,40 +151,45 @@ class OnlineSave:
     @property
     def _request_s(self) -> float:
         """For one read. A stale save may wait for three of them before its download."""
-        default_s = REQUEST_S + (self._targets[0].dial_timeout_s or 0.0)
+        default_s = REQUEST_S + self._dial_timeout_s
         if self._timeout_s is None:
             return default_s
         return min(default_s, self._timeout_s / 6) if self._allow_stale else self._timeout_s * 0.9
 
-    async def _confirm(self, target: Target) -> _Source | None:
+    async def _confirm(self, url: Url) -> _Source | None:
         try:
-            return await self._read(target, why_stale="")
+            return await self._read(url, self._targets[url], why_stale="")
         except EtcdError as failure:
-            self._failures[target.url] = failure
+            self._failures[url] = failure
             return None
 
-    async def _unconfirmed(self, target: Target) -> _Source | None:
+    async def _unconfirmed(self, url: Url) -> _Source | None:
         """The member with whatever it has, if it lacks a majority or is a learner."""
-        why = self._failures[target.url]
+        why = self._failures[url]
         if is_absent(why) or not (isinstance(why, Unavailable) or _is_learner_error(why)):
             return None
         # A login needs a majority too, but authentication may be off, or a certificate may do.
-        for attempt in dict.fromkeys((target, target._replace(credentials=None))):
+        arguments = self._targets[url]
+        for attempt in (arguments, arguments | {"user": None, "password": None}) if self._logs_in else (arguments,):
             try:
-                return await self._read(attempt, why_stale=described(why))
+                return await self._read(url, attempt, why_stale=described(why))
             except EtcdError as failure:
-                if target.credentials is None:
-                    self._failures[target.url] = failure
+                if not self._logs_in:
+                    self._failures[url] = failure
         return None
 
-    async def _read(self, target: Target, why_stale: str) -> _Source:
-        """Raises EtcdError."""
-        client = await self._clients.enter_async_context(not_waiting_for_start(target.client(self._request_s)))
+    async def _read(self, url: Url, arguments: dict[str, Any], why_stale: str) -> _Source:
+        """Raises EtcdError, UsageError."""
+        try:
+            client = AsyncClient(**dict[str, Any](arguments, timeout=self._request_s))
+        except ValueError as error:
+            raise UsageError(str(error)) from None
+        await self._clients.enter_async_context(not_waiting_for_start(client))
         if why_stale:  # a member that does not serve still tells its status
             revision = (await client.maintenance.status()).header.revision
         else:
             revision = (await client.range(b"\0", count_only=True)).header.revision
-        return _Source(target.url, client, revision, why_stale)
+        return _Source(url, client, revision, why_stale)
 
     async def _download(self, source: _Source) -> int | None:
         """The size of the store. None: it failed, and another member may be tried."""
@@ -212,7 +219,7 @@ class OnlineSave:
 
     def _error(self) -> StartError:
         timed_out = Unavailable("no response within --command-timeout", Code.DEADLINE_EXCEEDED)
-        failures = {each.url: self._failures.get(each.url, timed_out) for each in self._targets}
+        failures = {url: self._failures.get(url, timed_out) for url in self._targets}
         reasons = "; ".join(f"from {url.address}: {described(why)}" for url, why in failures.items())
         return StartError(f"cannot save a snapshot {reasons}", self._hint(failures.values()))
 
@@ -227,7 +234,7 @@ class OnlineSave:
         if _is_learner_error(failure) or _lacks_quorum(failure) or is_sent_away(failure):
             if not self._allow_stale:
                 return _LEARNER if _is_learner_error(failure) else _NO_QUORUM
-            if self._targets[0].credentials is not None:
+            if self._logs_in:
                 return _NO_LOGIN
         if cause_in(failure) is Cause.STARTING:
             return _STARTING

@@ -28,7 +28,6 @@ from raftkv.tools.backup.replay import Replayed
 from raftkv.tools.backup.verify import Verified
 from raftkv.tools.snapshot.restore import Restored
 from raftkv.tools.snapshot.save import SavedOffline, SnapshotStatus
-from raftkv.tools.target import Target
 from tests.support.cli import parse, run_cli
 from tests.support.processes import free_port
 
@@ -40,9 +39,14 @@ Capture = pytest.CaptureFixture[str]
 STATUS = SnapshotStatus(0xFAF7B940, 8, -1, 4, 20480, "3.6.0", verified=True)
 
 
-def target_of(flags: Sequence[str], **variables: str) -> Target:
+def target_of(flags: Sequence[str], **variables: str) -> SimpleNamespace:
+    """The one member, and the arguments of its client that have an effect."""
     args = parse("snapshot", "save", "f", *flags)
-    (target,) = targets_of(args, with_environment(args, {f"ETCDCTL_{name}": each for name, each in variables.items()}))
+    environ = {f"ETCDCTL_{name}": each for name, each in variables.items()}
+    ((url, arguments),) = targets_of(args, with_environment(args, environ)).items()
+    target = SimpleNamespace(url=url, **{name: value or None for name, value in arguments.items()})
+    target.credentials = target.user and (target.user, target.password)
+    target.verify = target.verify or not url.is_tls
     return target
 
 
@@ -124,7 +128,7 @@ def test_tls_from_the_environment_as_for_other_commands(
 ) -> None:
     monkeypatch.setattr("raftkv.rpc.tls.contexts.client_tls", lambda _settings: None)  # the files do not exist
     for target in (target_of(["--endpoints", endpoint], **environ), target_of([], ENDPOINTS=endpoint, **environ)):
-        assert (str(target.url), target.cacert, target.cert, target.key, not target.verify) == expected
+        assert (str(target.url), target.ca, target.cert, target.key, not target.verify) == expected
 
 
 @pytest.mark.parametrize(
