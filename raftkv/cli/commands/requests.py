@@ -116,7 +116,7 @@ def interval(args: ParsedArgs, command: str) -> tuple[bytes, bytes]:
 def interval_of(args: ParsedArgs, texts: Sequence[str]) -> tuple[bytes, bytes]:
     """What one or two keys mean together with --prefix and --from-key. Raises CommandError."""
     words = [os.fsencode(each) for each in texts]
-    is_prefix, is_open = args["prefix"], args["from-key"]
+    is_prefix, is_open = args["prefix"], args.values.get("from-key")  # `watch` has no such flag
     if is_prefix and is_open:
         raise _contradiction("--prefix", "--from-key")
     if len(words) == 2:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.cli.commands.requests import interval_of
 from raftkv.cli.commands.tables.keys import WATCH
 from raftkv.cli.commands.txn_text import words_of
 from raftkv.cli.framework.connection import warn_about_env_file
@@ -27,7 +28,6 @@ from raftkv.cli.framework.stdin import read_line
 from raftkv.cli.output.gotext import quoted
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, Refused
-from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.tools.remedies import described, remedy
 
@@ -74,14 +74,7 @@ def _spec_of(args: ParsedArgs) -> WatchSpec:
     words = words or ((key, end) if end else (key,) if key else ())
     if not words or len(words) > 2:
         raise CommandError(_NO_KEY, code=EXIT_BAD_ARGUMENTS)
-    first = os.fsencode(words[0])
-    if len(words) == 2:
-        if args["prefix"]:
-            raise CommandError("--prefix takes one key, but two were given", code=EXIT_BAD_ARGUMENTS)
-        return WatchSpec(first, os.fsencode(words[1]), command)
-    if args["prefix"]:
-        return WatchSpec(first or TO_THE_END, after_prefix(first), command)
-    return WatchSpec(first, b"", command)
+    return WatchSpec(*interval_of(args, words), command)
 
 
 def _start_watch(session: Session, args: ParsedArgs, spec: WatchSpec) -> Watch:
