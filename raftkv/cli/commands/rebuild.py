@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 import uvloop
@@ -29,11 +28,8 @@ def run(session: Session) -> None:
     url = _peer_url(args["from"])
     tls = tls_for(url, args)
     wal_dir = args["wal-dir"] or MemberPaths(args["data-dir"]).default_wal
-    with (
-        progress_bar(args, "fetching a snapshot") as progress,
-        asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
-    ):
-        rebuilt = runner.run(rebuild(args["data-dir"], wal_dir, str(url), progress, tls))
+    with progress_bar(args, "fetching a snapshot") as progress:
+        rebuilt = uvloop.run(rebuild(args["data-dir"], wal_dir, str(url), progress, tls))
     write_stdout(_report(rebuilt))
 
 

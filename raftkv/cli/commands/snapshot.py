@@ -182,7 +182,6 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
     """Returns the report for the user."""
     args = with_environment(flags, os.environ)
     targets = targets_of(flags, args)
-    import asyncio
 
     import uvloop
 
@@ -203,8 +202,7 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
             allow_stale=args["allow-stale"],
             timeout_s=args["command-timeout"] or None,
         )
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            saved = runner.run(download.run())
+        saved = uvloop.run(download.run())
     if saved.warning:
         write_stderr(f"{program_name()}: {saved.warning}\n")  # not "Error:", which scripts look for
     _warn_about_quotas(saved.dropped_quotas)
