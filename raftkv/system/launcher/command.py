@@ -37,16 +37,7 @@ class MemberConfig(NamedTuple):
 
     def flags(self) -> list[str]:
         """The flags for `raftkv serve` or etcd."""
-        return _format(self._settings())
-
-    def restore_flags(self) -> list[str]:
-        """The flags with which `snapshot restore` creates this member's data directory."""
-        settings = self._settings()
-        names = ("name", "data-dir", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-token")
-        return _format({name: settings[name] for name in names})
-
-    def _settings(self) -> dict[str, str]:
-        return {
+        settings = {
             "name": self.name,
             "data-dir": str(self.data_dir),
             "listen-client-urls": self.listen_client_urls or self.client_url,
@@ -57,6 +48,12 @@ class MemberConfig(NamedTuple):
             "initial-cluster-state": self.state,
             "initial-cluster-token": self.token,
         }
+        return [f"--{name}={value}" for name, value in settings.items() if value]
+
+    def restore_flags(self) -> list[str]:
+        """The flags with which `snapshot restore` creates this member's data directory."""
+        names = ("name", "data-dir", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-token")
+        return [flag for flag in self.flags() if flag.removeprefix("--").partition("=")[0] in names]
 
 
 def initial_cluster(peer_urls: Mapping[str, str]) -> str:
@@ -77,7 +74,3 @@ def mark_founder(data_dir: Path) -> None:
 def clean_environment(prefixes: tuple[str, ...] = SETTING_PREFIXES) -> dict[str, str]:
     """This process's environment, without the variables that start with one of the prefixes."""
     return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
-
-
-def _format(settings: Mapping[str, str]) -> list[str]:
-    return [f"--{name}={value}" for name, value in settings.items() if value]
