@@ -12,12 +12,13 @@ from typing import Final, NamedTuple, NoReturn
 
 from bench.harness import slow
 from bench.harness.errors import ServerError
+from bench.harness.ports import free_port
 from bench.revision import version_of_checkout
 from raftkv.system.certificates import create_ca
 from raftkv.system.compiled import IS_COMPILED
 from raftkv.system.launcher import command
 from raftkv.system.launcher.command import SERVE, MemberConfig, initial_cluster
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import STOP_TIMEOUT_S, Process
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]

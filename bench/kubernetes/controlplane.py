@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from bench.harness.errors import ServerError
+from bench.harness.ports import free_port
 from bench.harness.servers import Cluster, clean_environment, create_certificate
 from bench.kubernetes.client import ApiClient, ApiError
 from bench.kubernetes.programs import Programs
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import Process
 
 START_TIMEOUT_S: Final = 180.0

@@ -10,11 +10,11 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
+from bench.harness import ports
 from chaos.errors import CannotRunError
 from chaos.harness.hosts import own_address
 from chaos.harness.programs import REPOSITORY, environment
 from raftkv.observability.health.metrics import Metrics
-from raftkv.system.launcher import ports
 from raftkv.system.launcher.process import Process
 from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 

@@ -10,9 +10,10 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.cluster.conftest import NewCluster
 from tests.cluster.test_starting import start_until_open
 from tests.e2e.metrics.scrape_support import scrape

@@ -9,8 +9,8 @@ import urllib.request
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
-from raftkv.system.launcher.ports import free_port
 from raftkv.tools.snapshot.save import snapshot_hash
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import clean_environment

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import grpc
 
+from bench.harness.ports import free_port
 from raftkv.pb import rpc_pb2
 from raftkv.system.launcher.command import clean_environment
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import Process
 from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import Program

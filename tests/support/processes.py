@@ -13,8 +13,9 @@ from typing import Final
 
 import grpc
 
+from bench.harness.ports import free_port
 from raftkv.system.launcher.command import SERVE, MemberConfig, clean_environment, mark_founder
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.testing._reaper import reaper
 from tests.support.endpoints import FAST_RECONNECT, open_channel

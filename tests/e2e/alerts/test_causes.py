@@ -18,11 +18,12 @@ import grpc
 import pytest
 from cryptography.x509 import load_pem_x509_certificate
 
+from bench.harness.ports import free_port
 from raftkv import testing
 from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance.store_checkpoints import INTERVAL_S
 from raftkv.system.certificates import generate_key, key_pem, write_private
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.e2e.alerts.recording import (
     COMMITS,
     FAILOVERS,

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.system.launcher.ports import HOST, free_port
+from bench.harness.ports import free_port
+from raftkv.system.launcher.ports import HOST
 from tests.e2e.alerts.recording import MINUTE, Recording, Target
 from tests.e2e.alerts.support import is_in_step, wait_for_increase, wait_for_metric
 from tests.e2e.deploy.helm_support import MONITORED, NAME, NAMESPACE, render

@@ -17,10 +17,11 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
 from raftkv.system.certificates import KeyPair, key_pem, write_private
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.e2e.alerts.recording import FAILOVERS, HOUR, MINUTE, Recording, Target
 from tests.e2e.alerts.support import (
     is_in_step,

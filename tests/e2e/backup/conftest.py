@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
-from raftkv.system.launcher.ports import free_port
 from tests.e2e.backup.support import LocalBackup
 from tests.support.backup_service import S3_KEYS, Backup
 from tests.support.patience import PATIENCE_S

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from pyrage.x25519 import Identity
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
 from raftkv.errors import StartError
-from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup.errors import BackupError
 from tests.e2e.backup.support import HOUR_S, Histories, LocalBackup
 from tests.support.backup_service import Backup

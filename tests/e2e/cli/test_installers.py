@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from raftkv.system.launcher.ports import free_port
+from bench.harness.ports import free_port
 from tests.support.certificates import Authority
 from tests.support.etcd_names import EtcdNames
 from tests.support.patience import PATIENCE_S

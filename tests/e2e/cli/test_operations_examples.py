@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import pkcs12
 
+from bench.harness.ports import free_port
 from raftkv.system.certificates import KeyPair
-from raftkv.system.launcher.ports import free_port
 from tests.support.cli import raftkv_script
 from tests.support.manual import Example, blocks, examples, section
 from tests.support.patience import PATIENCE_S

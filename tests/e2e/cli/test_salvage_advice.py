@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client, EtcdError
 from raftkv.system.launcher.command import clean_environment
-from raftkv.system.launcher.ports import free_port
 from tests.support.cli import raftkv_script
 from tests.support.salvage import flip, store_file
 from tests.support.waiting import wait_until

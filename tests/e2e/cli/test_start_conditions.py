@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import raftkv
+from bench.harness.ports import free_port
 from raftkv.system.launcher.command import RUN_MODULE
-from raftkv.system.launcher.ports import free_port
 from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Program, Server
 

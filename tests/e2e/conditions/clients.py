@@ -16,9 +16,10 @@ from typing import NamedTuple
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.support import manual
 from tests.support.endpoints import is_open
 from tests.support.grpc_calls import Calls, connect

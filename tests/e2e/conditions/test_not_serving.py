@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 from bench.etcd import VERSION
+from bench.harness.ports import free_port
 from raftkv.pb import rpc_pb2
 from raftkv.server.conditions import ALLOWED, Condition
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.e2e.conditions.clients import CLIENTS, EXPIRES_S, Setup, require_programs
 from tests.e2e.conditions.testbed import EXITED, SERVING, STARTING, STATES, State, Testbed
 from tests.e2e.deploy.prometheus_support import tool

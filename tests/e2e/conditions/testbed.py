@@ -9,11 +9,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
 
+from bench.harness.ports import free_port
 from raftkv.client import Client, EtcdError
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.pb import health_pb2
 from raftkv.server.conditions import Condition
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.tools.devcluster import processes
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember
 from tests.e2e.conditions.clients import EXPIRES_S

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
-from raftkv.system.launcher.ports import free_port
 from raftkv.testing import Cluster, Member
 from tests.e2e.console.browser_support import Browser, url_of
 from tests.support.cluster import Cluster as ProcessCluster

@@ -12,8 +12,8 @@ import subprocess
 import sys
 import time
 
+from bench.harness.ports import free_port
 from raftkv.system.launcher.command import SERVE, clean_environment
-from raftkv.system.launcher.ports import free_port
 from raftkv.system.launcher.process import Process
 from raftkv.testing._reaper import reaper
 from tests.support import manual

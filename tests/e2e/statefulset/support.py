@@ -22,9 +22,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, Self
 
+from bench.harness.ports import free_port
 from raftkv.client import Client, EtcdError
 from raftkv.system.launcher.command import clean_environment
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import Process, tail
 from raftkv.testing._reaper import DIRECTORY_FLAG, reaper
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods

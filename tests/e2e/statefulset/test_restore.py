@@ -13,6 +13,7 @@ from typing import Final
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
 from raftkv.config import Url, load
 from raftkv.pb.peer_pb2 import Upload
@@ -24,7 +25,7 @@ from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.server.transport.callers import vouch
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.protocol import SERVICE, TEXT_UNPROVEN, Identity
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.tools.statefulset.pods import restore_token
 from raftkv.tools.statefulset.start import Pod, settings
 from tests.e2e.backup.conftest import s3_server  # noqa: F401  # a fixture

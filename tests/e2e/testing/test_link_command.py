@@ -6,9 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.cli.main import run
 from raftkv.client import Client, EtcdError, OutcomeUnknown
-from raftkv.system.launcher.ports import free_port
 from raftkv.testing import Server
 from tests.e2e.platforms.test_other_systems import command_on, run_on
 from tests.e2e.testing.support import served_link, unanswered

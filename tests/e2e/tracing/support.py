@@ -10,8 +10,9 @@ from typing import Any, NamedTuple
 import grpc
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
 
+from bench.harness.ports import free_port
 from raftkv.pb import rpc_pb2
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.support.children import children_of
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.api.tracing.tracer import MAX_BACKLOG
 from raftkv.pb import rpc_pb2
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.e2e.tracing.support import Collector, Trace, exporters_of
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program

@@ -11,7 +11,8 @@ from urllib.request import urlopen
 import pytest
 
 from bench.gomodule import BuildError, Module
-from raftkv.system.launcher.ports import HOST, free_port
+from bench.harness.ports import free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import Process
 from tests.support.manual import blocks, examples, section
 from tests.support.patience import PATIENCE_S

@@ -6,10 +6,11 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.api.tracing.calls import MAX_WATCHERS
 from raftkv.api.tracing.operations import MAX_KEY_BYTES
 from raftkv.pb import lock_pb2, rpc_pb2
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from tests.e2e.tracing.support import CALLER_SPAN, Trace
 from tests.support.member_client import Stream, WatchStream
 from tests.support.patience import PATIENCE_S

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from bench.harness.ports import free_port
 from raftkv.api import listeners
 from raftkv.api.listeners import BoundUrl, Purpose, Serving, _connections, _limits
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.server.security.tls import MemberTls
-from raftkv.system.launcher.ports import free_port
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.system.launcher import ports
+from bench.harness import ports
 from raftkv.system.launcher.process import Process, ProcessError
 from tests.support.patience import EXPIRES_S
 

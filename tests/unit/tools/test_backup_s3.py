@@ -22,8 +22,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
+from bench.harness.ports import free_port
 from raftkv.system import certificates
-from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup.catalog import read_catalog
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.targets.s3_settings import Settings

@@ -11,9 +11,10 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+from bench.harness.ports import free_port
 from raftkv.client import Client
 from raftkv.system.launcher.command import MemberConfig
-from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.ports import HOST
 from raftkv.system.launcher.process import Process
 
 TIMEOUT_S: Final = 300

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 import raftkv
-from raftkv.system.launcher.ports import free_port
+from bench.harness.ports import free_port
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import raftkv.client
 import raftkv.testing
-from raftkv.system.launcher.ports import free_port
+from bench.harness.ports import free_port
 from raftkv.testing import pytest_plugin
 
 
