@@ -66,7 +66,7 @@ def get(host: str, port: int, page: str, url: str) -> str:
 
 def check_member(page: str, flags: list[str]) -> None:
     """Raises UnhealthyError."""
-    from raftkv.config import load
+    from raftkv.config.loader import load
     from raftkv.errors import StartError
 
     try:

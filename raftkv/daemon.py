@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from raftkv.api.audit.recorder import AuditRecorder
     from raftkv.api.record_sender import RecordSender
     from raftkv.api.tracing.tracer import Tracer
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.security.authenticator import SignedTokens

@@ -12,7 +12,7 @@ from raftkv.rpc.http_guard import Guard, Objection
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.http_exchange import HttpExchange, HttpHandler
 
 _log = logging.getLogger(__name__)

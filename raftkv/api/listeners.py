@@ -29,9 +29,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftkv.api.entrance import Entrance
-from raftkv.config import Url
 from raftkv.config.lookup import look_up
-from raftkv.config.urls import is_wildcard
+from raftkv.config.urls import Url, is_wildcard
 from raftkv.errors import StartError
 from raftkv.observability.metrics import bounds
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
@@ -43,7 +42,7 @@ from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.system.remedies import FULL_ERRNOS, remedy_for
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.http_exchange import HttpHandler
     from raftkv.rpc.opening import Opening
     from raftkv.rpc.service import Routes, Service

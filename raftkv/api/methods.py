@@ -19,7 +19,7 @@ from raftkv.api.grpc.cluster import check_peer_urls
 from raftkv.api.grpc.quota import check_quota_prefix, check_quota_set
 from raftkv.api.grpc.range_stream import check_range_stream
 from raftkv.api.txn_check import check_delete_range, check_put, check_range, check_txn
-from raftkv.config import Config
+from raftkv.config.model import Config
 from raftkv.pb import (
     backup_pb2,
     election_pb2,

@@ -22,7 +22,7 @@ from raftkv.server.conditions import Condition, Conditions
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.opening import Opening
     from raftkv.rpc.service import Routes

@@ -101,7 +101,7 @@ from raftkv.storage.wal import WalError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.raft import Status as RaftStatus
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.data_dir import Booted

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.server.conditions import Conditions
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.state.apply import Result

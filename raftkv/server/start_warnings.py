@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from raftkv.storage.backend.space.volume import is_container_layer, mount_of
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
 
 _log = logging.getLogger(__name__)
 

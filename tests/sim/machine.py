@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv import daemon
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import Routes, Service, build_routes
 from raftkv.server import Node
@@ -28,7 +28,7 @@ from tests.sim.process import Process
 from tests.sim.scenario import name_of
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.server import Booted
     from tests.sim.disk import VolumeSnapshot
     from tests.sim.invariants import Invariants

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import kv_pb2
 from raftkv.pb.splice import framed
 from raftkv.server.bootstrap.initial_cluster import InitialCluster

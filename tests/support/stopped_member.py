@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from raftkv.config import Config
+from raftkv.config.model import Config
 from raftkv.server.bootstrap.data_dir import Booted, boot
 
 

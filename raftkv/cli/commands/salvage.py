@@ -26,7 +26,7 @@ from raftkv.tools.snapshot.salvage_sources import Source
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
-    from raftkv.config import Config
+    from raftkv.config.model import Config
 
 _HELP: Final = see_help("salvage")
 

@@ -39,7 +39,7 @@ from raftkv.system.unnamed_file import unnamed_file
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.cli.framework.session import Session
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.tools.snapshot.restore import Restored
     from raftkv.tools.snapshot.save import SavedOffline, SnapshotStatus
 
@@ -368,7 +368,7 @@ def restore(session: Session) -> None:
 
 def new_member(args: ParsedArgs) -> Config:
     """The configuration of the member that the flags describe. Raises StartError if a restore would reject it."""
-    from raftkv.config import load
+    from raftkv.config.loader import load
     from raftkv.tools.snapshot.restore import check_new
 
     if bool(args["bump-revision"]) != args["mark-compacted"]:

@@ -66,7 +66,7 @@ from raftkv.version import CLUSTER_VERSION
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.storage.backend import Tables, WriteTxn
 
 _log = logging.getLogger(__name__)

@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import Url, parse_initial_cluster, verify_bootstrap
+from raftkv.config.bootstrap import verify_bootstrap
+from raftkv.config.compound import parse_initial_cluster
+from raftkv.config.urls import Url
 from raftkv.errors import ConfigError, StartError
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
@@ -29,7 +31,7 @@ from raftkv.system.systemd import READY, notify
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from raftkv.config import Config, Discovery
+    from raftkv.config.model import Config, Discovery
 
 _log = logging.getLogger(__name__)
 

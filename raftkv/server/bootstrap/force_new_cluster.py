@@ -24,7 +24,7 @@ from raftkv.system.paths import exists, write_durably
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.state.apply import Applier
     from raftkv.state.membership import Members
     from raftkv.storage.backend import Backend

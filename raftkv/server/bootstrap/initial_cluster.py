@@ -9,7 +9,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import Url, resolve, same_endpoints
+from raftkv.config.bootstrap import resolve, same_endpoints
+from raftkv.config.urls import Url
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.transport.link import calling
@@ -20,7 +21,7 @@ from raftkv.storage.wal import LogPosition
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport import Identity
 

@@ -35,7 +35,7 @@ from raftkv.system.paths import exists
 from raftkv.system.systemd import READY, notify
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.service import Call
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.initial_cluster import InitialCluster

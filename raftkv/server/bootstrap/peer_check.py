@@ -20,7 +20,7 @@ from raftkv.system.remedies import remedy_for
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport import Identity

@@ -12,11 +12,13 @@ from collections.abc import Callable, Mapping
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import Url, resolve, same_endpoint
+from raftkv.config.bootstrap import resolve, same_endpoint
+from raftkv.config.urls import Url
 from raftkv.errors import StartError
 
 if TYPE_CHECKING:
-    from raftkv.config import Config, Resolver
+    from raftkv.config.bootstrap import Resolver
+    from raftkv.config.model import Config
 
 SERVICES: Final = (("https", "etcd-server-ssl"), ("http", "etcd-server"))
 """Scheme of the URLs, name of the service."""

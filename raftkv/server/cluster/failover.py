@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.transport import Link, Links
 

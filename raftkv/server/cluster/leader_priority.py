@@ -13,7 +13,7 @@ from raftkv.server.cluster.leader_rank import Ranking
 from raftkv.server.transport.bulk import PROBE_INTERVAL_S
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.raft import RawNode
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.transport import Link, Links

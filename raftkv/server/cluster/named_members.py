@@ -23,7 +23,7 @@ from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, write_durably
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.cluster.peer_manager import PeerManager

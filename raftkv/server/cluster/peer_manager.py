@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.observability.histogram import Histogram
     from raftkv.raft import Message
     from raftkv.rpc.tls.contexts import Tls

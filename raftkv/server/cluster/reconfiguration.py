@@ -35,7 +35,7 @@ from raftkv.state.membership import (
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.raft import Entry, Message
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.leadership import Leadership

@@ -30,7 +30,7 @@ from raftkv.server.transport.protocol import HASH_CONTENT
 from raftkv.state.apply import Kind
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.integrity.content_hashes import ContentHashes
     from raftkv.server.integrity.divergence import Divergence

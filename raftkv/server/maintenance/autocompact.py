@@ -18,7 +18,7 @@ from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.mvcc import CompactedError, times
 
 if TYPE_CHECKING:
-    from raftkv.config import AutoCompaction
+    from raftkv.config.model import AutoCompaction
     from raftkv.server.callbacks import Propose
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend

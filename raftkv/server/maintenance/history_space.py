@@ -13,7 +13,7 @@ from raftkv.state.mvcc.history_sizes import HistorySizes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.config import AutoCompaction
+    from raftkv.config.model import AutoCompaction
     from raftkv.scheduler import Job, Scheduler
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend

@@ -18,7 +18,7 @@ from raftkv.system.paths import exists, sync_directory
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
 
 _log = logging.getLogger(__name__)
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.lifecycle import Lifecycle

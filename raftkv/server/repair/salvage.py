@@ -44,7 +44,7 @@ from raftkv.system.remedies import remedy_for
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.service import Call
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.repair.rebuild import Rebuild

@@ -14,7 +14,7 @@ from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, write_durably
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
 
 SPLIT: Final = "another cluster has the same id, and knows this member with a different data directory"
 _CAUSE: Final = (

@@ -56,7 +56,7 @@ from raftkv.version import RAFTKV_VERSION
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.pb import peer_pb2
     from raftkv.rpc.service import Service
     from raftkv.rpc.tls.contexts import Tls

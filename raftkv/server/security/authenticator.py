@@ -40,7 +40,7 @@ from raftkv.state.auth import (
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.scheduler import Flow
     from raftkv.server.callbacks import Linearizable, Propose
     from raftkv.state.apply import Applier, Result

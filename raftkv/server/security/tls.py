@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
-    from raftkv.config import Config, Discovery, TlsFiles, Url
+    from raftkv.config.model import Config, Discovery, TlsFiles
+    from raftkv.config.urls import Url
     from raftkv.rpc.tls.contexts import FileNames, Tls, TlsSettings
 
 _log = logging.getLogger(__name__)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import Url
+from raftkv.config.urls import Url
 from raftkv.observability.health.conditions import WITHOUT_DATA
 from raftkv.observability.metrics import new_histogram
 from raftkv.pb import peer_pb2

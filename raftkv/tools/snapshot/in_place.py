@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.state.membership import Member
 
 _log = logging.getLogger(__name__)

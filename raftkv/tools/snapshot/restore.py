@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.server.bootstrap.initial_cluster import InitialCluster
     from raftkv.state.membership import Member
     from raftkv.storage.backend import WriteTxn

@@ -16,7 +16,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data

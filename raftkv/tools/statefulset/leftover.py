@@ -22,7 +22,7 @@ from raftkv.tools.statefulset.peers import leaders, views
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.tools.statefulset.peers import Responses
 
 _log = logging.getLogger(__name__)

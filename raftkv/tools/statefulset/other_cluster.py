@@ -17,7 +17,7 @@ from raftkv.tools.statefulset.peers import leaders, views
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.tools.statefulset.peers import Responses
     from raftkv.tools.statefulset.pods import Pods
 

@@ -24,7 +24,7 @@ from raftkv.tools.statefulset.view import login_needed, look
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.pb import peer_pb2
     from raftkv.tools.statefulset.kubernetes import Kubernetes
     from raftkv.tools.statefulset.peers import Responses

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
     from pathlib import Path
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Call, UnaryHandler
     from raftkv.rpc.tls.contexts import Tls

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from raftkv.config import Url
+    from raftkv.config.urls import Url
     from raftkv.rpc.tls.contexts import Tls
 
 _JOB_ID: Final = 1

@@ -23,7 +23,7 @@ from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.tools.statefulset.kubernetes import Kubernetes
 
 _log = logging.getLogger(__name__)

@@ -29,7 +29,7 @@ from raftkv.tools.statefulset.resize import Resize, explain
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.tools.statefulset.kubernetes import Kubernetes
     from raftkv.tools.statefulset.peers import Responses
     from raftkv.tools.statefulset.start import Pod

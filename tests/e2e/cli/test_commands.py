@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.cli.commands import serve
 from raftkv.cli.main import run
-from raftkv.config import Config
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.system.compiled import IS_COMPILED
 

@@ -226,7 +226,7 @@ def test_saved_plan_can_be_loaded(made: LocalCluster) -> None:
 
 def test_a_member_is_started_with_ordinary_flags(made: LocalCluster) -> None:
     """CL-04: two clusters never have the same ids, because each has its own token."""
-    from raftkv.config import load
+    from raftkv.config.loader import load
 
     command = made.command(made.members[1])
     assert command[:5] == [sys.executable, "-P", "-m", "raftkv", "serve"]

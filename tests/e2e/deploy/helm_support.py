@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.tools.statefulset.start import Pod, settings
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import yaml
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.config.model import Config
 from tests.e2e.deploy.compose_support import DEPLOY, aliases, image_environment, members, of_files, project
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
-from raftkv.config import load
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.config.inputs import SPELLINGS
+from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.config.root_password import reject_request_without_password
 from raftkv.config.settings import env_name

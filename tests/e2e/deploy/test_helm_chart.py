@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.tools.statefulset import extra_variables
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 from raftkv.version import RAFTKV_VERSION

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
+from raftkv.config.loader import load
 from raftkv.config.settings import env_name
 from raftkv.storage.backend.caching import SMALL_BYTES
 from tests.support.cli import run_cli

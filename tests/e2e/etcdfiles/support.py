@@ -13,7 +13,8 @@ from zlib import crc32
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.state.etcdfiles.recognition import DATABASE, is_converted
 from raftkv.tools.snapshot.in_place import GUARD
 from tests.support import archives

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb.etcdfiles_pb2 import ConfChange, ConfState, Entry, HardState, Metadata, SnapshotMark
 from raftkv.server import boot

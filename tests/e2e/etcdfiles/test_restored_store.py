@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.mvcc import CompactedError

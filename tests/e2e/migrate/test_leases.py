@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftkv.client import Client
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
 from raftkv.tools.snapshot.restore import restore

@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.server.repair.conflict import record_conflict
 from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.storage.backend.schema import unpack_u64

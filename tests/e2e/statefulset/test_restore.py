@@ -15,7 +15,8 @@ import pytest
 
 from bench.harness.ports import free_port
 from raftkv.client import Client
-from raftkv.config import Url, load
+from raftkv.config.loader import load
+from raftkv.config.urls import Url
 from raftkv.pb.peer_pb2 import Upload
 from raftkv.rpc.codes import RpcError
 from raftkv.rpc.listener import Listener

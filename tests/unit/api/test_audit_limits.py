@@ -17,7 +17,7 @@ from raftkv.api.audit.calls import AuditedCall, Subject
 from raftkv.api.audit.search import Search
 from raftkv.api.audit.writer import Lines, Writer
 from raftkv.api.methods import method_rows
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.auth import Identity

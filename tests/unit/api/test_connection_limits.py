@@ -9,7 +9,7 @@ import pytest
 from raftkv.api.grpc import watch
 from raftkv.api.grpc.watch import WatchService
 from raftkv.api.grpc.watch_limits import WatchUsage
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import DEFAULT_LIMITS

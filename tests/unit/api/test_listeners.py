@@ -13,7 +13,7 @@ import pytest
 from bench.harness.ports import free_port
 from raftkv.api import listeners
 from raftkv.api.listeners import BoundUrl, Purpose, Serving, _connections, _limits
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.server.security.tls import MemberTls
 

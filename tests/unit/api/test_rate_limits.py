@@ -13,7 +13,7 @@ from raftkv.api.admission import RejectedStream
 from raftkv.api.errors import TOO_MANY_REQUESTS, for_login
 from raftkv.api.methods import method_rows
 from raftkv.api.rate_limits import RateLimiter
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import MethodKind
 from raftkv.state.auth import Identity

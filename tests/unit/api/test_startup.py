@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.api.errors import status_of
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.raft.codec import encode_conf_state

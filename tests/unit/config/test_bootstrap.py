@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config, load
 from raftkv.config.bootstrap import resolve, verify_bootstrap
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import ConfigError
 from raftkv.system.systemd import READY, notify
 from tests.support.patience import PATIENCE_S

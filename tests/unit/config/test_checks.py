@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import AutoCompaction, Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import AutoCompaction, Config
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.errors import ConfigError, StartError, UsageError
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftkv.config import load
 from raftkv.config.console_url import advertised_console_url
+from raftkv.config.loader import load
 
 
 @pytest.mark.parametrize(

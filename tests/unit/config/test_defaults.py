@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import ConfigError
 
 DEFAULTS = {"RAFTKV_DEFAULTS": "--data-dir=/image --snapshot-count=7"}

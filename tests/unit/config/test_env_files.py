@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from raftkv.client._environment import client_arguments
-from raftkv.config import Config, load
 from raftkv.config.env_files import client_value, client_warnings
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.config.tables import SETTINGS
 from raftkv.errors import ConfigError
 from raftkv.tools.backup.targets.s3_settings import Settings

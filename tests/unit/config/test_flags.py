@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.config import load
 from raftkv.config.flags import read_flags
 from raftkv.config.inputs import SPELLINGS
+from raftkv.config.loader import load
 from raftkv.config.settings import env_name
 from raftkv.errors import ConfigError, UsageError
 from tests.support.examples import examples

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import ConfigError
 
 GIB = 1 << 30

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.config.root_password import RootPassword
 from raftkv.errors import ConfigError
 

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import ConfigError
 
 SAMPLE = """

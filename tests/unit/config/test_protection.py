@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from raftkv.config import load
 from raftkv.config.bootstrap import verify_bootstrap
+from raftkv.config.loader import load
 from raftkv.config.protection import PROTECTIVE
 from raftkv.config.tables import SETTINGS
 from raftkv.config.tables.security import AUTH, SECURITY

@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.config import AuthToken, AutoCompaction, LogRotation, load
 from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.kinds import parse_bool, parse_int, parse_list
+from raftkv.config.loader import load
+from raftkv.config.model import AuthToken, AutoCompaction, LogRotation
 from raftkv.config.urls import Url, parse_urls
 from raftkv.errors import ConfigError
 from tests.support.patience import PATIENCE_S

@@ -8,7 +8,8 @@ import yaml
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.config.yamlfile import MAX_FILE_BYTES, YAML_PATHS, read_yaml
 from raftkv.errors import ConfigError
 from tests.support.examples import examples

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import LogConfig, LogRotation
+from raftkv.config.model import LogConfig, LogRotation
 from raftkv.errors import StartError
 from raftkv.observability.logging.files import LogFile, RotatingFile, backups_of
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter, setup, teardown, wants_colour

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.server.bootstrap.data_dir import boot

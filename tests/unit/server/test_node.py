@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.api.errors import status_of
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType, HardState, Ready
 from raftkv.server import Node, boot

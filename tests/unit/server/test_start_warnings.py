@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.server.start_warnings import warn_at_start
 from raftkv.storage.backend.space import volume
 

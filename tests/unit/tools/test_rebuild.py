@@ -16,7 +16,8 @@ from typing import Any, Final
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, HardState

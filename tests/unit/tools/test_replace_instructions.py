@@ -6,9 +6,10 @@ import shlex
 
 import pytest
 
-from raftkv.config import Url, load
+from raftkv.config.loader import load
 from raftkv.config.shared import PLAIN, SENSITIVE, redacted
 from raftkv.config.tables import SECTIONS, SETTINGS
+from raftkv.config.urls import Url
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.tools.replace.start_command import NewMember, instructions
 from tests.support.health_views import down, healthy, view

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.client import EtcdError
-from raftkv.config import Url
+from raftkv.config.urls import Url
 from raftkv.tools.replace.plan import Plan
 from raftkv.tools.replace.replacement import swap_members
 from tests.support.health_views import down

@@ -9,7 +9,8 @@ from typing import Final
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError, UsageError
 from raftkv.pb.peer_pb2 import MemberRecord, MembersResponse
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids

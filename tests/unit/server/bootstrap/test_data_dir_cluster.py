@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, HardState
 from raftkv.raft.codec import encode_conf_state

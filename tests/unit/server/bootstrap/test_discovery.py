@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_change

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.causes import Cause

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.pb.peer_pb2 import MemberRecord, MembersResponse, ReplaceRequest
 from raftkv.rpc.codes import Code, RpcError

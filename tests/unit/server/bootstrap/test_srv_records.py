@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.server.bootstrap.srv_records import NoRecordsError, Record, look_up, members_by_srv

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.raft import NOBODY
 from raftkv.server.cluster.failover import Failover
 from tests.support.fakes import FakeLoop

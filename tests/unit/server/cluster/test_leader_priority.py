@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.errors import ConfigError
 from raftkv.raft import NOBODY, ConfState
 from raftkv.server.cluster.leader_priority import LeaderPriority

@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftkv.api.errors import status_of
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.errors import status_of
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
 from raftkv.server import Node, boot
 from raftkv.server.consensus import log_writer

@@ -16,7 +16,7 @@ from unittest.mock import AsyncMock
 from raftkv.api.errors import status_of
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.listener import Listener

@@ -12,7 +12,8 @@ import pytest
 from raftkv.api import client_ports, listeners
 from raftkv.api.client_ports import ClientPorts
 from raftkv.api.listeners import Purpose, Serving
-from raftkv.config import Url, load
+from raftkv.config.loader import load
+from raftkv.config.urls import Url
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.server.conditions import Condition
 from raftkv.server.security.tls import MemberTls

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.errors import Diverged
 from raftkv.server.integrity import content_checks

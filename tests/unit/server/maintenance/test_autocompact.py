@@ -6,7 +6,7 @@ from typing import Any, Final
 import pytest
 from hypothesis import given, strategies
 
-from raftkv.config import AutoCompaction
+from raftkv.config.model import AutoCompaction
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.config import AutoCompaction
+from raftkv.config.model import AutoCompaction
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.autocompact import revision_by_age

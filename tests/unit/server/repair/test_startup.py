@@ -17,7 +17,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.config import Config, load
+from raftkv.config.loader import load
+from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, HardState

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 from cryptography import x509
 
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.rpc.tls.contexts import SETTLE_S, Loaded, TlsFilesError
 from raftkv.rpc.tls.renewal import _shake_hands
 from raftkv.server.security.tls import load_tls

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.listeners import Purpose, Serving, bind
-from raftkv.config import load
+from raftkv.config.loader import load
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, Message, MessageType
 from raftkv.server.security.tls import load_tls
