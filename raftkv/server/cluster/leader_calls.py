@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.causes import is_not_sent
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.scheduler import Flow
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import (
@@ -28,7 +28,7 @@ from raftkv.server.errors import (
     Stopped,
 )
 from raftkv.server.hooks import Hook
-from raftkv.server.transport import TEXT_NOT_LEADER, PeerCallError
+from raftkv.server.transport import TEXT_NOT_LEADER
 from raftkv.server.transport.protocol import FORWARD
 from raftkv.state.apply import Response, Result
 from raftkv.state.lease import LeaseError, LeaseExpired, LeaseNotFound
@@ -150,7 +150,7 @@ class LeaderCalls:
                         raw = await link.request(FORWARD, request, left_s)
                 except TimeoutError:
                     continue  # cancelled by `on_soft_state`
-                except PeerCallError as failure:
+                except RpcError as failure:
                     if not _is_retryable(method, failure):
                         # Without a response it is unknown whether the leader has executed it.
                         unknown = failure.code in (Code.DEADLINE_EXCEEDED, *_BROKEN)
@@ -353,7 +353,7 @@ class LeaderCalls:
         respond(context, b"".join(parts))
 
 
-def _is_retryable(method: int, failure: PeerCallError) -> bool:
+def _is_retryable(method: int, failure: RpcError) -> bool:
     """Whether the leader has certainly not executed the call, or the call is idempotent."""
     if failure.text == TEXT_NOT_LEADER or is_not_sent(failure.text):
         return True

@@ -22,19 +22,7 @@ from raftkv.server.cluster.own_removal import OwnRemoval
 from raftkv.server.errors import DataDirectoryMismatch, Removed
 from raftkv.server.hooks import Hook
 from raftkv.server.maintenance.log_readers import LogReaders
-from raftkv.server.transport import (
-    Callers,
-    Identity,
-    KnownDirectories,
-    Links,
-    Rejected,
-    RejectedAsRemoved,
-    RejectedAsUnproven,
-    RejectedByCluster,
-    RejectedWithOtherData,
-    SnapshotServer,
-)
-from raftkv.server.transport.protocol import CHECK_PEER_URL, LOG_OTHER_CLUSTER, TEXT_REMOVED
+from raftkv.server.transport import Callers, Identity, KnownDirectories, Links, SnapshotServer, protocol
 from raftkv.state.membership import successor_id, token_id
 from raftkv.system.member_paths import MemberPaths
 
@@ -190,22 +178,24 @@ class PeerManager:
         self.snapshots.on_member_lost(peer_id)
         self._raft.wake()
 
-    def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
+    def on_rejected(self, peer_id: int, rejection: RpcError) -> None:
+        reason = protocol.rejection_in(rejection)
         # An unlisted peer may belong to an earlier cluster with the same id. `split_cluster` decides about that.
         is_listed = self.members.get(peer_id) is not None
-        if isinstance(rejection, RejectedAsRemoved) and self.own_removal.in_flight:
+        if reason == protocol.TEXT_REMOVED and self.own_removal.in_flight:
             self.own_removal.on_rejected(peer_id)
-        elif isinstance(rejection, RejectedAsRemoved) and (is_listed or self._rawnode.lead == NOBODY):
+        elif reason == protocol.TEXT_REMOVED and (is_listed or self._rawnode.lead == NOBODY):
             self._lifecycle.spawn(self._end_as_removed(self.links.get(peer_id)))
-        elif isinstance(rejection, RejectedWithOtherData) and is_listed:
+        elif reason == protocol.TEXT_OTHER_DATA and is_listed:
             self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
         elif self._may_log_rejection(peer_id):
-            fields = {"peer": f"{peer_id:x}", "reason": str(rejection)}
-            if isinstance(rejection, RejectedByCluster):
+            fields = {"peer": f"{peer_id:x}", "reason": rejection.text}
+            if reason == protocol.TEXT_OTHER_CLUSTER:
                 hint = "its peer URL belongs to another cluster: check --initial-cluster and --initial-cluster-token"
-                _log.error(LOG_OTHER_CLUSTER, extra={"kv": fields | {"hint": hint}})
-            elif isinstance(rejection, RejectedAsUnproven):
-                _log.error("peer cannot call this member back", extra={"kv": fields | {"hint": CHECK_PEER_URL}})
+                _log.error(protocol.LOG_OTHER_CLUSTER, extra={"kv": fields | {"hint": hint}})
+            elif reason == protocol.TEXT_UNPROVEN:
+                fields["hint"] = protocol.CHECK_PEER_URL
+                _log.error("peer cannot call this member back", extra={"kv": fields})
             else:
                 _log.error("connection rejected by peer", extra={"kv": fields})
 
@@ -302,7 +292,7 @@ class PeerManager:
 
 def removed(member_id: int) -> Removed:
     return Removed(
-        f"{TEXT_REMOVED}, so {member_id:x} is stopping. To add it again, delete its data directory, run "
+        f"{protocol.TEXT_REMOVED}, so {member_id:x} is stopping. To add it again, delete its data directory, run "
         "raftkv member add, and start it with --initial-cluster-state=existing"
     )
 

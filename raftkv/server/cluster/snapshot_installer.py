@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from raftkv.observability.metrics import new_histogram
 from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
+from raftkv.rpc.codes import RpcError
 from raftkv.server.hooks import Hook
-from raftkv.server.transport import PeerCallError, SnapshotInfo, fetch_snapshot
+from raftkv.server.transport import SnapshotInfo, fetch_snapshot
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
@@ -209,7 +210,7 @@ class Installer:
             )
             self._fetched = True
             await loop.run_in_executor(None, self._finish, receiving[0], info)
-        except (PeerCallError, BackendError, OSError, WireError) as failure:
+        except (RpcError, BackendError, OSError, WireError) as failure:
             self._fetched, self._aborting = False, True
             self.failed += 1
             transfers.failed += 1

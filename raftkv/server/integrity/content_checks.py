@@ -20,12 +20,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.errors import Diverged
 from raftkv.server.integrity.divergence import Subject
 from raftkv.server.integrity.hash_vote import REQUEST_TIMEOUT_S, Ballot, BallotRequest, poll
 from raftkv.server.lifecycle import wait_running
-from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import HASH_CONTENT
 from raftkv.state.apply import Kind
 
@@ -138,7 +137,7 @@ class ContentChecks:
             return
         checked = self.checked
         for _ in range(INITIAL_ATTEMPTS):
-            with suppress(PeerCallError):
+            with suppress(RpcError):
                 await self._request(is_urgent=True)
             await self._wait_for_check()
             if self.checked > checked and self._mismatch in (None, self._divergence.won):
@@ -186,18 +185,18 @@ class ContentChecks:
     # --- one check ----------------------------------------------------------------------------------------------------
 
     async def _request_quietly(self) -> None:
-        with suppress(PeerCallError):  # `on_tick` has scheduled the next attempt
+        with suppress(RpcError):  # `on_tick` has scheduled the next attempt
             await self._request(is_urgent=False)
 
     async def _request(self, *, is_urgent: bool) -> None:
-        """Ask the leader for a check. Raises PeerCallError."""
+        """Ask the leader for a check. Raises RpcError."""
         request = peer_pb2.HashContentRequest(is_urgent=is_urgent)
         if self._raft.core.is_leader:
             self.on_request(request)
             return
         link = self._links.get(self._raft.core.lead)
         if link is None:
-            raise PeerCallError(Code.UNAVAILABLE, "no leader")
+            raise RpcError(Code.UNAVAILABLE, "no leader")
         await link.request(HASH_CONTENT, request.SerializeToString(), REQUEST_TIMEOUT_S)
 
     def on_request(self, request: peer_pb2.HashContentRequest) -> None:

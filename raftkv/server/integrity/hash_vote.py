@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
-from raftkv.server.transport import PeerCallError
+from raftkv.rpc.codes import RpcError
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ async def poll(links: Iterable[Link], request: BallotRequest) -> dict[int, Ballo
 async def _fetch_ballot(link: Link, request: BallotRequest) -> Ballot | None:
     try:
         return Ballot.FromString(await link.request(BALLOT, request.SerializeToString(), REQUEST_TIMEOUT_S))
-    except (PeerCallError, DecodeError):
+    except (RpcError, DecodeError):
         return None
 
 
@@ -102,5 +102,5 @@ async def fetch_state_hashes(link: Link, first: int = 0, last: int = 0) -> peer_
     request = peer_pb2.StateHashesRequest(first=first, last=last).SerializeToString()
     try:
         return peer_pb2.StateHashesResponse.FromString(await link.request(STATE_HASHES, request, REQUEST_TIMEOUT_S))
-    except (PeerCallError, DecodeError):
+    except (RpcError, DecodeError):
         return None

@@ -56,16 +56,8 @@ from raftkv.server.repair.survey import (
     verify_peer,
 )
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import (
-    Identity,
-    PeerCallError,
-    Rejected,
-    RejectedAsRemoved,
-    RejectedAsUnproven,
-    RejectedWithOtherData,
-    SnapshotInfo,
-    fetch_snapshot,
-)
+from raftkv.server.transport import Identity, SnapshotInfo, fetch_snapshot
+from raftkv.server.transport.protocol import TEXT_OTHER_DATA, TEXT_REMOVED, TEXT_UNPROVEN, rejection_in
 from raftkv.storage.backend import (
     BackendError,
     Expected,
@@ -366,7 +358,7 @@ class Rebuild:
         while True:
             try:
                 return await self._fetch(source, index, lambda _snapshot: None)
-            except PeerCallError as failure:
+            except RpcError as failure:
                 if failure.code is not Code.OUT_OF_RANGE or loop.time() >= until_s:
                     raise
             await asyncio.sleep(RETRY_S)
@@ -479,15 +471,14 @@ def _explained(data_dir: Path, url: str = "") -> Iterator[None]:
         yield
     except WalFormatError as error:
         raise StartError(str(error), "Use the version of raftkv that wrote it") from error
-    except RejectedAsUnproven as rejection:
-        raise StartError(f"the member at {url} rejected the request: {rejection}", UNPROVEN_HINT) from rejection
-    except Rejected as rejection:
-        kind = Unrepairable if isinstance(rejection, RejectedAsRemoved | RejectedWithOtherData) else StartError
-        raise kind(f"the member at {url} rejected the request: {rejection}", _REPLACE) from rejection
-    except PeerCallError as failure:
+    except RpcError as failure:
+        if reason := rejection_in(failure):
+            kind = Unrepairable if reason in (TEXT_REMOVED, TEXT_OTHER_DATA) else StartError
+            hint = UNPROVEN_HINT if reason == TEXT_UNPROVEN else _REPLACE
+            raise kind(f"the member at {url} rejected the request: {failure.text}", hint) from failure
         behind = failure.code is Code.OUT_OF_RANGE
         hint = "Nothing was changed. Wait until it has caught up, or use another member" if behind else _TRY_ANOTHER
-        raise StartError(f"cannot fetch a snapshot from {url}: {failure}", hint) from failure
+        raise StartError(f"cannot fetch a snapshot from {url}: {failure.text}", hint) from failure
     except NoSpaceError as failure:
         raise StartError(str(failure), "Nothing was changed. Free disk space and try again") from failure
     except (WalError, BackendError, OSError) as failure:

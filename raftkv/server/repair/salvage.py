@@ -27,7 +27,7 @@ from raftkv.server.repair.salvage_decision import Decision, Facts, decide, distr
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import Callers, protocol
 from raftkv.server.transport.callers import vouch
-from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.link import calling
 from raftkv.state.salvage import Copy, Gaps, Log, Wanted, committed_index, copies_of, salvage
 from raftkv.state.salvage.evidence import other_directory
 from raftkv.state.salvage.records import data_ids_in
@@ -221,15 +221,13 @@ class SelfSalvage:
         ids = self._rebuild.ids
         metadata = self._rebuild.saved.for_calls.metadata(NOBODY)  # it is not known which member has the URL
         request = peer_pb2.SalvageRequest(revisions=wanted.revisions, tables=wanted.tables).SerializeToString()
-        channel = peer_channel(asyncio.get_running_loop(), url, tls=self._tls)
+        timeout_s = RECORDS_TIMEOUT_S if any(wanted) else STATUS_TIMEOUT_S
         try:
-            timeout_s = RECORDS_TIMEOUT_S if any(wanted) else STATUS_TIMEOUT_S
-            raw = await channel.unary_future(protocol.SALVAGE, request, timeout_s, metadata)
-            response = peer_pb2.SalvageResponse.FromString(raw)
-        except (RpcError, DecodeError):
+            with calling(url, self._tls) as channel:
+                raw = await channel.unary_future(protocol.SALVAGE, request, timeout_s, metadata)
+                response = peer_pb2.SalvageResponse.FromString(raw)
+        except RpcError:
             return None
-        finally:
-            channel.close()
         if response.member_id == ids.member_id:
             return None  # this member has taken over the peer's last address
         return response if all(each.checksum == _checksum(each.key, each.value) for each in response.records) else None

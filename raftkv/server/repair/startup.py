@@ -43,7 +43,7 @@ from raftkv.server.repair.salvage_decision import Decision
 from raftkv.server.repair.split import reject_split
 from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import Identity, PeerCallError
+from raftkv.server.transport import Identity
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity import check_directory
@@ -334,7 +334,7 @@ class Startup:
                     raise
                 except StartError as failure:
                     reasons.append(failure.text)
-                    if isinstance(failure.__cause__, PeerCallError) and failure.__cause__.code is Code.OUT_OF_RANGE:
+                    if isinstance(failure.__cause__, RpcError) and failure.__cause__.code is Code.OUT_OF_RANGE:
                         behind.add(member_id)
             await self._open_peers(salvage.service())  # also for peers that must call this member back
             offline = [url for url in urls if url not in sources]

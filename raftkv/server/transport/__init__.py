@@ -8,16 +8,7 @@ from raftkv.server.transport.callers import Callers
 from raftkv.server.transport.directories import KnownDirectories
 from raftkv.server.transport.link import Link
 from raftkv.server.transport.links import Links
-from raftkv.server.transport.protocol import (
-    TEXT_NOT_LEADER,
-    Identity,
-    PeerCallError,
-    Rejected,
-    RejectedAsRemoved,
-    RejectedAsUnproven,
-    RejectedByCluster,
-    RejectedWithOtherData,
-)
+from raftkv.server.transport.protocol import TEXT_NOT_LEADER, Identity
 from raftkv.server.transport.service import PeerService
 from raftkv.server.transport.snapshot_fetch import SnapshotInfo, fetch_snapshot
 from raftkv.server.transport.snapshot_server import SnapshotServer
@@ -29,13 +20,7 @@ __all__ = [
     "KnownDirectories",
     "Link",
     "Links",
-    "PeerCallError",
     "PeerService",
-    "Rejected",
-    "RejectedAsRemoved",
-    "RejectedAsUnproven",
-    "RejectedByCluster",
-    "RejectedWithOtherData",
     "SnapshotInfo",
     "SnapshotServer",
     "fetch_snapshot",

@@ -24,7 +24,7 @@ from raftkv.observability.metrics import new_histogram
 from raftkv.pb import peer_pb2
 from raftkv.raft import MessageType
 from raftkv.rpc.causes import TEXT_NOT_SENT
-from raftkv.rpc.channel import Channel, ChannelState
+from raftkv.rpc.channel import Channel, ChannelState, settle_call
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.limits import Limits
 from raftkv.server.transport.addresses import Addresses
@@ -35,9 +35,7 @@ from raftkv.server.transport.protocol import (
     MESSAGES,
     PROBE,
     TEXT_NO_DATA,
-    PeerCallError,
-    Rejected,
-    error_of,
+    rejection_in,
     seal,
     too_old,
 )
@@ -144,7 +142,7 @@ class LinkOwner(Protocol):
     def on_link_down(self, peer_id: int) -> None:
         """Messages may have been lost."""
 
-    def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
+    def on_rejected(self, peer_id: int, rejection: RpcError) -> None:
         """The peer has rejected this member."""
 
 
@@ -293,9 +291,9 @@ class Link:
             self._channel.unary(path, request, on_done, ctx, timeout_s, self._metadata)
 
     async def request(self, path: bytes, message: bytes, timeout_s: float) -> bytes:
-        """Like `call`, as a coroutine. Raises PeerCallError."""
+        """Like `call`, as a coroutine. Raises RpcError."""
         future: asyncio.Future[bytes] = self._loop.create_future()
-        self.call(path, message, _settle, future, timeout_s)
+        self.call(path, message, settle_call, future, timeout_s)
         return await future
 
     # --- the connection -----------------------------------------------------------------------------------------------
@@ -422,10 +420,9 @@ class Link:
             return
         if self._channel is not None and self._channel.refused:
             self.refused_s = self._loop.time()
-        rejection = error_of(code, text)
-        if isinstance(rejection, Rejected):
+        if rejection_in(failure := RpcError(code, text)):
             self._reject()
-            self._owner.on_rejected(self.peer_id, rejection)
+            self._owner.on_rejected(self.peer_id, failure)
         elif not was_up and self._channel is not None and self._channel.state is ChannelState.READY:
             self._reject()  # some other server, or a member that is repairing its data
 
@@ -479,13 +476,3 @@ class Link:
             fields = {"peer": f"{self.peer_id:x}", "after_s": PROBE_TIMEOUT_S}
             _log.warning("peer is not responding, reconnecting", extra={"kv": fields})
             self._drop_connection()
-
-
-def _settle(future: asyncio.Future[bytes], code: Code, text: str, response: bytes) -> None:
-    if future.done():
-        return
-    if code is Code.OK:
-        future.set_result(response)
-    else:
-        failure: PeerCallError = error_of(code, text)
-        future.set_exception(failure)

@@ -28,7 +28,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.raft.codec import WireError, decode_message, message_parts
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.version import OLDEST_PEER, RAFTKV_VERSION
 
 if TYPE_CHECKING:
@@ -178,50 +178,20 @@ def parsed(call: Call, parse: Callable[[bytes], Request], message: bytes) -> Req
         return None
 
 
-class PeerCallError(Exception):
-    """A call to another member failed: it could not be reached, or it responded with an error."""
-
-    def __init__(self, code: Code, text: str) -> None:
-        super().__init__(text or code.name)
-        self.code = code
-        self.text = text
-
-
-class Rejected(PeerCallError):
-    """A peer has rejected this member. Subclasses are the reasons that need special handling."""
+_REJECTIONS: Final = (
+    TEXT_UNPROVEN,
+    TEXT_OTHER_CLUSTER,
+    TEXT_REMOVED,
+    TEXT_OTHER_DATA,
+    TEXT_WRONG_MEMBER,
+    TEXT_PROTOCOL,
+)
 
 
-class RejectedByCluster(Rejected):
-    """The other member belongs to another cluster."""
-
-
-class RejectedAsRemoved(Rejected):
-    """This member was removed from the cluster."""
-
-
-class RejectedWithOtherData(Rejected):
-    """This member's data directory is not the one with which it joined."""
-
-
-class RejectedAsUnproven(Rejected):
-    """The other member does not know this one's key, and could not call it back."""
-
-
-_REJECTIONS: Final = {
-    TEXT_UNPROVEN: RejectedAsUnproven,
-    TEXT_OTHER_CLUSTER: RejectedByCluster,
-    TEXT_REMOVED: RejectedAsRemoved,
-    TEXT_OTHER_DATA: RejectedWithOtherData,
-    TEXT_WRONG_MEMBER: Rejected,
-    TEXT_PROTOCOL: Rejected,
-}
-
-
-def error_of(code: Code, text: str) -> PeerCallError:
-    """The exception for a gRPC status from another member."""
-    if code is Code.FAILED_PRECONDITION:
-        return _REJECTIONS.get(text.partition(": ")[0], PeerCallError)(code, text)
-    return PeerCallError(code, text)
+def rejection_in(failure: RpcError) -> str:
+    """The text with which a peer has rejected this member, without its details. Empty for any other failure."""
+    reason = failure.text.partition(": ")[0]
+    return reason if failure.code is Code.FAILED_PRECONDITION and reason in _REJECTIONS else ""
 
 
 def seal(message: Message) -> bytes:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -19,7 +20,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import CLOSE_COPY, OPEN_COPY, READ_COPY, PeerCallError, error_of
+from raftkv.server.transport.protocol import CLOSE_COPY, OPEN_COPY, READ_COPY
 from raftkv.storage.backend import SCHEMA_VERSION
 
 if TYPE_CHECKING:
@@ -76,16 +77,15 @@ async def fetch_snapshot(
     """Fetch a whole snapshot from the member at `url` (`tls`: for https), and return once the last chunk is written.
 
     `retry_for_s`: how long to retry if the peer is unreachable or cannot serve a snapshot now. The peer keeps the
-    snapshot open until this returns, and is told whether all of it arrived. Raises PeerCallError if the transfer fails,
+    snapshot open until this returns, and is told whether all of it arrived. Raises RpcError if the transfer fails,
     and whatever `begin` and `write` raise.
     """
-    connect = partial(
-        peer_channel, asyncio.get_running_loop(), url, tls=tls
-    )  # its own connection, to not delay heartbeats
+    # Its own connection, to not delay heartbeats.
+    connect = partial(peer_channel, asyncio.get_running_loop(), url, tls=tls)
     try:
         fetch = _Fetch(connect, identity.metadata(peer_id), progress)
     except ValueError as unknown:
-        raise PeerCallError(Code.UNAVAILABLE, str(unknown)) from unknown
+        raise RpcError(Code.UNAVAILABLE, str(unknown)) from unknown
     try:
         return await fetch.run(min_index, begin, retry_for_s)
     finally:
@@ -127,7 +127,7 @@ class _Fetch:
         while True:
             try:
                 return _parsed(peer_pb2.OpenCopyResponse, await self._call(OPEN_COPY, request))
-            except PeerCallError as failure:
+            except RpcError as failure:
                 if failure.code not in (Code.RESOURCE_EXHAUSTED, *_RETRYABLE) or self._loop.time() >= until_s:
                     raise
             await asyncio.sleep(RETRY_S)
@@ -149,8 +149,8 @@ class _Fetch:
                 if len(response.data) == size and google_crc32c.value(response.data) == response.crc32c:
                     self._progress_s = self._loop.time()
                     return response.data
-                raise PeerCallError(Code.DATA_LOSS, f"the snapshot chunk at offset {offset} is corrupt")
-            except PeerCallError as failure:
+                raise RpcError(Code.DATA_LOSS, f"the snapshot chunk at offset {offset} is corrupt")
+            except RpcError as failure:
                 if failure.code not in _RETRYABLE or self._loop.time() - self._progress_s >= STALL_TIMEOUT_S:
                     raise
             await asyncio.sleep(RETRY_S)
@@ -165,29 +165,24 @@ class _Fetch:
                 # on it fail too, and are retried.
                 self._channel = self._connect()
                 channel.close()
-            raise error_of(failure.code, failure.text) from None
+            raise
 
     async def close(self) -> None:
+        received = self._written_bytes == self._size_bytes
+        request = peer_pb2.CloseCopyRequest(copy_id=self._copy_id, received=received).SerializeToString()
         try:
-            await self._report()
+            if self._copy_id:
+                with suppress(RpcError):  # the peer closes an idle snapshot by itself
+                    await self._call(CLOSE_COPY, request, CLOSE_TIMEOUT_S)
         finally:
             self._channel.close()
-
-    async def _report(self) -> None:
-        if self._copy_id:
-            received = self._written_bytes == self._size_bytes
-            request = peer_pb2.CloseCopyRequest(copy_id=self._copy_id, received=received).SerializeToString()
-            try:
-                await self._call(CLOSE_COPY, request, CLOSE_TIMEOUT_S)
-            except PeerCallError:
-                return  # the peer closes an idle snapshot by itself
 
 
 def _parsed(kind: type[Response], response: bytes) -> Response:
     try:
         return kind.FromString(response)
     except DecodeError as error:
-        raise PeerCallError(Code.DATA_LOSS, f"malformed response: {error}") from error
+        raise RpcError(Code.DATA_LOSS, f"malformed response: {error}") from error
 
 
 _RETRYABLE: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL, Code.DATA_LOSS)

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Role, SoftState
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.scheduler import Scheduler
 from raftkv.server.cluster import leader_calls as module
 from raftkv.server.cluster.leader_calls import LeaderCalls
@@ -26,7 +26,7 @@ from raftkv.server.errors import (
     RequestTimedOut,
     Stopped,
 )
-from raftkv.server.transport import TEXT_NOT_LEADER, PeerCallError
+from raftkv.server.transport import TEXT_NOT_LEADER
 from raftkv.server.transport.protocol import FORWARD
 from raftkv.state import lease
 from raftkv.state.apply import Response
@@ -43,15 +43,15 @@ PROMOTE, KEEP_ALIVE, TIME_TO_LIVE = (
     peer_pb2.ForwardRequest.TIME_TO_LIVE,
 )
 ALIVE = rpc_pb2.LeaseKeepAliveRequest(ID=7).SerializeToString()
-NOT_LEADER = PeerCallError(Code.FAILED_PRECONDITION, TEXT_NOT_LEADER)
-UNSENT = PeerCallError(Code.UNAVAILABLE, "there is no connection available: connecting to b:1: refused")
-LOST = PeerCallError(Code.UNAVAILABLE, "error reading from server: connection lost")
+NOT_LEADER = RpcError(Code.FAILED_PRECONDITION, TEXT_NOT_LEADER)
+UNSENT = RpcError(Code.UNAVAILABLE, "there is no connection available: connecting to b:1: refused")
+LOST = RpcError(Code.UNAVAILABLE, "error reading from server: connection lost")
 
 
 class FakeLink:
     """The link to the leader. Returns the given responses in order, and each takes a second."""
 
-    def __init__(self, node: FakeNode, *responses: bytes | PeerCallError) -> None:
+    def __init__(self, node: FakeNode, *responses: bytes | RpcError) -> None:
         self._node = node
         self._responses = list(responses)
         self.up = True
@@ -62,7 +62,7 @@ class FakeLink:
         self.requests.append((peer_pb2.ForwardRequest.FromString(message), timeout_s))
         self._node.clock += 1.0
         response = self._responses.pop(0) if len(self._responses) > 1 else self._responses[0]
-        if isinstance(response, PeerCallError):
+        if isinstance(response, RpcError):
             raise response
         return peer_pb2.ForwardResponse(body=response).SerializeToString()
 
@@ -181,7 +181,7 @@ class Harness:
         )
         self.responses: list[tuple[Any, Any]] = []
 
-    def link(self, *responses: bytes | PeerCallError, to: int = LEADER) -> FakeLink:
+    def link(self, *responses: bytes | RpcError, to: int = LEADER) -> FakeLink:
         self.node.links[to] = FakeLink(self.node, *responses)
         return self.node.links[to]
 
@@ -398,8 +398,8 @@ async def test_follower_forwards_with_remaining_timeout(follower: Harness) -> No
     assert follower.node.renewed == []
 
 
-@pytest.mark.parametrize("failure", [NOT_LEADER, UNSENT, LOST, PeerCallError(Code.CANCELLED, "closing")])
-async def test_keep_alive_is_retried(follower: Harness, failure: PeerCallError) -> None:
+@pytest.mark.parametrize("failure", [NOT_LEADER, UNSENT, LOST, RpcError(Code.CANCELLED, "closing")])
+async def test_keep_alive_is_retried(follower: Harness, failure: RpcError) -> None:
     """L-24."""
     link = follower.link(failure, failure, b"response")
     follower.call()
@@ -408,17 +408,15 @@ async def test_keep_alive_is_retried(follower: Harness, failure: PeerCallError) 
 
 
 @pytest.mark.parametrize("failure", [NOT_LEADER, UNSENT])
-async def test_promotion_is_retried_if_certainly_not_executed(follower: Harness, failure: PeerCallError) -> None:
+async def test_promotion_is_retried_if_certainly_not_executed(follower: Harness, failure: RpcError) -> None:
     link = follower.link(failure, b"response")
     follower.call(PROMOTE, b"")
     assert await follower.result() == b"response"
     assert len(link.requests) == 2
 
 
-@pytest.mark.parametrize(
-    "failure", [LOST, PeerCallError(Code.CANCELLED, "closing"), PeerCallError(Code.INTERNAL, "reset")]
-)
-async def test_promotion_with_unknown_outcome_times_out(follower: Harness, failure: PeerCallError) -> None:
+@pytest.mark.parametrize("failure", [LOST, RpcError(Code.CANCELLED, "closing"), RpcError(Code.INTERNAL, "reset")])
+async def test_promotion_with_unknown_outcome_times_out(follower: Harness, failure: RpcError) -> None:
     """ER-02, CL-44. A retry would be rejected if the first attempt succeeded, and UNAVAILABLE would make clients
     retry."""
     link = follower.link(failure, b"response")
@@ -429,7 +427,7 @@ async def test_promotion_with_unknown_outcome_times_out(follower: Harness, failu
 
 async def test_leader_rejection_is_passed_on(follower: Harness) -> None:
     """CL-44."""
-    follower.link(PeerCallError(Code.NOT_FOUND, "etcdserver: member not found"))
+    follower.link(RpcError(Code.NOT_FOUND, "etcdserver: member not found"))
     follower.call(PROMOTE, b"")
     response = await follower.result()
     assert isinstance(response, Forwarded)
@@ -518,7 +516,7 @@ async def test_retries_stop_at_request_timeout(follower: Harness) -> None:
 
 async def test_deadline_exceeded_is_a_timeout_even_without_leader(follower: Harness) -> None:
     """CL-44. "no leader" would imply that nothing was executed."""
-    link = follower.link(PeerCallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
+    link = follower.link(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
     send = link.request
 
     async def lose_leader(path: bytes, request: bytes, timeout_s: float) -> bytes:

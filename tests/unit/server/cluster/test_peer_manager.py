@@ -16,12 +16,12 @@ from raftkv.api.errors import status_of
 from raftkv.config.loader import load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.server import Node, boot
 from raftkv.server.cluster import peer_manager
 from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeaderFailure
 from raftkv.server.integrity import divergence
-from raftkv.server.transport import Rejected, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
+from raftkv.server.transport.protocol import TEXT_OTHER_DATA, TEXT_REMOVED
 from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
 from raftkv.state.membership import Member, successor_id, token_id
 from tests.support.async_waiting import until
@@ -233,15 +233,15 @@ async def test_offer_from_unlisted_member_without_urls_is_rejected(harness: Harn
 @pytest.mark.parametrize(
     ("rejection", "reason", "text"),
     [
-        (RejectedAsRemoved, Removed, "raftkv member add"),
-        (RejectedWithOtherData, DataDirectoryMismatch, "raftkv member remove"),
+        (TEXT_REMOVED, Removed, "raftkv member add"),
+        (TEXT_OTHER_DATA, DataDirectoryMismatch, "raftkv member remove"),
     ],
 )
 async def test_permanent_rejection_stops_the_member(
-    harness: Harness, rejection: type[Rejected], reason: type[Exception], text: str
+    harness: Harness, rejection: str, reason: type[Exception], text: str
 ) -> None:
     """CL-34, RF-72."""
-    harness.peer_manager.on_rejected(harness.peer, rejection(Code.FAILED_PRECONDITION, "no"))
+    harness.peer_manager.on_rejected(harness.peer, RpcError(Code.FAILED_PRECONDITION, rejection))
     ended = await harness.node.stopped
     assert isinstance(ended, reason)
     assert f"{harness.node.member_id:x}" in str(ended)
@@ -260,25 +260,23 @@ async def test_replaced_member_stops_and_names_its_successor(
     else:
         response.members.add(ID=new_id)
     monkeypatch.setattr(peer_manager, "fetch_members", AsyncMock(return_value=response))
-    harness.peer_manager.on_rejected(harness.peer, RejectedAsRemoved(Code.FAILED_PRECONDITION, "no"))
+    harness.peer_manager.on_rejected(harness.peer, RpcError(Code.FAILED_PRECONDITION, TEXT_REMOVED))
     ended = await harness.node.stopped
     assert isinstance(ended, DataDirectoryMismatch)
     assert f"was replaced by {new_id:x}" in str(ended)
 
 
 async def test_removed_member_stops_if_its_link_to_the_peer_is_gone(harness: Harness) -> None:
-    harness.peer_manager.on_rejected(UNKNOWN, RejectedAsRemoved(Code.FAILED_PRECONDITION, "no"))
+    harness.peer_manager.on_rejected(UNKNOWN, RpcError(Code.FAILED_PRECONDITION, TEXT_REMOVED))
     assert isinstance(await harness.node.stopped, Removed)
 
 
-@pytest.mark.parametrize("rejection", [RejectedAsRemoved, RejectedWithOtherData])
-async def test_an_unlisted_peer_does_not_call_a_member_with_a_leader_outdated(
-    harness: Harness, rejection: type[Rejected]
-) -> None:
+@pytest.mark.parametrize("rejection", [TEXT_REMOVED, TEXT_OTHER_DATA])
+async def test_an_unlisted_peer_does_not_call_a_member_with_a_leader_outdated(harness: Harness, rejection: str) -> None:
     """It may have acknowledged writes that the peer's cluster lacks, so its operator must not be told to delete it."""
     harness.receive(Message(MessageType.HEARTBEAT, harness.node.member_id, sender=harness.peer, term=TERM))
     await until(lambda: harness.node.raft.core.lead == harness.peer)
-    harness.peer_manager.on_rejected(UNKNOWN, rejection(Code.FAILED_PRECONDITION, "no"))
+    harness.peer_manager.on_rejected(UNKNOWN, RpcError(Code.FAILED_PRECONDITION, rejection))
     await asyncio.sleep(0)
     assert not harness.node.stopped.done()
 
@@ -288,12 +286,10 @@ async def test_other_rejections_are_logged_periodically(harness: Harness, caplog
     clock: Any = SimpleNamespace(time=lambda: now)
     harness.peer_manager._loop = clock
     for _ in range(3):
-        harness.peer_manager.on_rejected(
-            harness.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch")
-        )
-    harness.peer_manager.on_rejected(harness.other, Rejected(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
+        harness.peer_manager.on_rejected(harness.peer, RpcError(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
+    harness.peer_manager.on_rejected(harness.other, RpcError(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
     now += 31.0
-    harness.peer_manager.on_rejected(harness.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
+    harness.peer_manager.on_rejected(harness.peer, RpcError(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
     errors = [record for record in caplog.records if record.levelname == "ERROR"]
     mismatch = "request sent was ignored due to cluster ID mismatch"
     assert [each.getMessage() for each in errors] == [mismatch, "connection rejected by peer", mismatch]

@@ -12,10 +12,10 @@ import pytest
 
 from raftkv.raft import ConfState, Message, MessageType, Snapshot
 from raftkv.raft.codec import encode_conf_state
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.cluster import snapshot_installer as module
 from raftkv.server.cluster.snapshot_installer import Installer
-from raftkv.server.transport import PeerCallError, SnapshotInfo
+from raftkv.server.transport import SnapshotInfo
 from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.schema import NO_LINEAGE
 from tests.support.async_waiting import until
@@ -397,7 +397,7 @@ async def test_new_offer_is_taken_if_log_does_not_continue_from_snapshot(
 
 
 @pytest.mark.parametrize(
-    "failure", [PeerCallError(Code.UNAVAILABLE, "gone"), BackendError("corrupt"), NoSpaceError("full"), OSError("disk")]
+    "failure", [RpcError(Code.UNAVAILABLE, "gone"), BackendError("corrupt"), NoSpaceError("full"), OSError("disk")]
 )
 async def test_failed_transfer_is_cleaned_up_and_next_offer_taken(harness: Harness, failure: Exception) -> None:
     harness.finish_error = failure

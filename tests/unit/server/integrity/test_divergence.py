@@ -13,14 +13,13 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import ConfState
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.checked_file import write_checked
 from raftkv.server.errors import Cause, Corrupt, Diverged
 from raftkv.server.integrity import divergence as module
 from raftkv.server.integrity import lost_votes
 from raftkv.server.integrity.divergence import Divergence, Subject
 from raftkv.server.integrity.hash_vote import Ballot, BallotRequest, fetch_state_hashes
-from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
 from raftkv.state.apply import RecentHashes
 from raftkv.storage.backend import CorruptionError
@@ -50,7 +49,7 @@ class Peer:
     async def request(self, path: bytes, message: bytes, timeout_s: float) -> bytes:
         self.requests += 1
         if self.right_to is None:
-            raise PeerCallError(Code.UNAVAILABLE, "away")
+            raise RpcError(Code.UNAVAILABLE, "away")
         if path == DIVERGED:
             diverged = peer_pb2.DivergedRequest.FromString(message)
             self.reports.append((diverged.member_id, diverged.index))
@@ -390,7 +389,7 @@ def test_repair_that_cannot_be_counted_is_not_made(tmp_path: Path) -> None:
     assert "cannot be recorded" in lost_votes.record_lost_vote(tmp_path / "missing")
 
 
-@pytest.mark.parametrize("response", [PeerCallError(Code.UNAVAILABLE, "away"), b"\xff"], ids=["silent", "malformed"])
+@pytest.mark.parametrize("response", [RpcError(Code.UNAVAILABLE, "away"), b"\xff"], ids=["silent", "malformed"])
 async def test_peer_without_a_valid_response_has_no_hashes(response: object) -> None:
     link: Any = SimpleNamespace(request=AsyncMock(side_effect=[response]))
     assert await fetch_state_hashes(link, 1, 50) is None

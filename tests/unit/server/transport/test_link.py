@@ -9,8 +9,8 @@ import pytest
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, MessageType
 from raftkv.rpc.channel import ChannelState
-from raftkv.rpc.codes import Code
-from raftkv.server.transport import Link, Rejected, RejectedAsRemoved
+from raftkv.rpc.codes import Code, RpcError
+from raftkv.server.transport import Link
 from raftkv.server.transport import link as module
 from raftkv.server.transport import protocol as p
 from raftkv.version import RAFTKV_VERSION
@@ -108,8 +108,8 @@ class Harness:
     def on_link_down(self, peer_id: int) -> None:
         self.events.append(("down", peer_id))
 
-    def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
-        self.events.append(("rejected", type(rejection)))
+    def on_rejected(self, peer_id: int, rejection: RpcError) -> None:
+        self.events.append(("rejected", rejection.text))
 
     # --- test controls ------------------------------------------------------------------------------------------------
 
@@ -280,7 +280,7 @@ def test_rejection_is_reported_and_retried() -> None:
     harness = Harness()
     harness.tick()
     harness.stream.end(Code.FAILED_PRECONDITION, p.TEXT_REMOVED)
-    assert harness.events == [("rejected", RejectedAsRemoved)]
+    assert harness.events == [("rejected", p.TEXT_REMOVED)]
     assert_retries_after(harness, module.REJECTED_RETRY_S)
 
 

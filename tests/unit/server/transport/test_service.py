@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.raft.codec import WireError
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import build_routes
 from raftkv.server.transport import Identity
 from raftkv.server.transport import protocol as p
@@ -427,21 +427,20 @@ def test_releases_are_compared_by_number_without_their_patch(monkeypatch: pytest
 
 
 @pytest.mark.parametrize(
-    ("text", "kind"),
+    ("text", "reason"),
     [
-        (p.TEXT_OTHER_CLUSTER, p.RejectedByCluster),
-        (p.TEXT_REMOVED, p.RejectedAsRemoved),
-        (p.TEXT_OTHER_DATA, p.RejectedWithOtherData),
-        (f"{p.TEXT_UNPROVEN}: the reason", p.RejectedAsUnproven),
-        (p.TEXT_WRONG_MEMBER, p.Rejected),
-        (p.TEXT_PROTOCOL, p.Rejected),
-        (p.TEXT_NOT_LEADER, p.PeerCallError),
+        (p.TEXT_OTHER_CLUSTER, p.TEXT_OTHER_CLUSTER),
+        (p.TEXT_REMOVED, p.TEXT_REMOVED),
+        (p.TEXT_OTHER_DATA, p.TEXT_OTHER_DATA),
+        (f"{p.TEXT_UNPROVEN}: the reason", p.TEXT_UNPROVEN),
+        (p.TEXT_WRONG_MEMBER, p.TEXT_WRONG_MEMBER),
+        (p.TEXT_PROTOCOL, p.TEXT_PROTOCOL),
+        (p.TEXT_NOT_LEADER, ""),
     ],
 )
-def test_rejection_type_is_derived_from_text(text: str, kind: type[Exception]) -> None:
-    error = p.error_of(Code.FAILED_PRECONDITION, text)
-    assert (type(error), error.code, error.text) == (kind, Code.FAILED_PRECONDITION, text)
-    assert type(p.error_of(Code.UNAVAILABLE, text)) is p.PeerCallError, "the status code must match too"
+def test_rejection_is_derived_from_text(text: str, reason: str) -> None:
+    assert p.rejection_in(RpcError(Code.FAILED_PRECONDITION, text)) == reason
+    assert not p.rejection_in(RpcError(Code.UNAVAILABLE, text)), "the status code must match too"
 
 
 @given(

@@ -12,14 +12,12 @@ import google_crc32c
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.rpc.codes import Code
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Routes, build_routes
 from raftkv.server.transport import (
     Identity,
-    PeerCallError,
     PeerService,
-    RejectedByCluster,
     SnapshotInfo,
     SnapshotServer,
     fetch_snapshot,
@@ -183,7 +181,7 @@ async def test_newer_store_format_is_rejected_before_transfer(
     sender: Sender, fetcher: Fetcher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftkv.server.transport.snapshot_server.SCHEMA_VERSION", SCHEMA_VERSION + 1)
-    with pytest.raises(PeerCallError, match=f"upgrade this member first: .* format {SCHEMA_VERSION}, "):
+    with pytest.raises(RpcError, match=f"upgrade this member first: .* format {SCHEMA_VERSION}, "):
         await fetcher.fetch()
     assert not fetcher.info
     monkeypatch.setattr(module, "SCHEMA_VERSION", SCHEMA_VERSION + 1)
@@ -284,7 +282,7 @@ async def test_fetch_fails_if_sender_is_gone(sender: Sender, fetcher: Fetcher, m
         return True
 
     sender.before_read = die
-    with pytest.raises(PeerCallError) as gone:
+    with pytest.raises(RpcError) as gone:
         await fetcher.fetch()
     assert gone.value.code is Code.UNAVAILABLE
     assert sender.ended == []
@@ -300,7 +298,7 @@ async def test_fetch_fails_if_chunk_stays_corrupt(
         return True
 
     sender.before_read = send_corrupt
-    with pytest.raises(PeerCallError) as corrupt:
+    with pytest.raises(RpcError) as corrupt:
         await fetcher.fetch()
     assert corrupt.value.code is Code.DATA_LOSS
     assert sender.ended == [(PEERS.member_id, False)]
@@ -315,7 +313,7 @@ async def test_fetch_fails_if_sender_closed_snapshot(sender: Sender, fetcher: Fe
         return number >= 5
 
     sender.before_read = forget
-    with pytest.raises(PeerCallError, match="this snapshot is closed"):
+    with pytest.raises(RpcError, match="this snapshot is closed"):
         await fetcher.fetch()
 
 
@@ -340,7 +338,7 @@ async def test_busy_sender_is_retried_until_deadline(
 ) -> None:
     monkeypatch.setattr(snapshot_server, "MAX_SNAPSHOTS", 0)
     for retry_for_s in (0.0, 0.05):
-        with pytest.raises(PeerCallError) as full:
+        with pytest.raises(RpcError) as full:
             await fetcher.fetch(retry_for_s=retry_for_s)
         assert full.value.code is Code.RESOURCE_EXHAUSTED
     asyncio.get_running_loop().call_later(0.05, monkeypatch.setattr, snapshot_server, "MAX_SNAPSHOTS", 1)
@@ -349,12 +347,12 @@ async def test_busy_sender_is_retried_until_deadline(
 
 
 async def test_unsupported_url_is_not_dialled(fetcher: Fetcher) -> None:
-    with pytest.raises(PeerCallError, match="quic"):
+    with pytest.raises(RpcError, match="quic"):
         await fetch_snapshot(PEERS, MINE.member_id, "quic://b:2380", INDEX, fetcher.begin)
 
 
 async def test_member_of_another_cluster_is_rejected(sender: Sender, fetcher: Fetcher) -> None:
     """H-71."""
-    with pytest.raises(RejectedByCluster):
+    with pytest.raises(RpcError, match=p.TEXT_OTHER_CLUSTER):
         await fetcher.fetch(identity=PEERS._replace(cluster_id=1))
     assert (fetcher.info, len(sender.snapshots)) == ([], 0)
