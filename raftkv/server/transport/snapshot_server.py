@@ -38,8 +38,6 @@ IDLE_S: Final = 30.0
 RESUME_TIMEOUT_S: Final = 2.0
 """A peer that reconnects while it has a snapshot open, or was offered one, must read within this time. Otherwise it was
 restarted, or does not need it."""
-TOO_OLD_S: Final = 300.0
-"""A member that cannot read the format of this store gets another offer after this long, or once it was restarted."""
 KEEP_LOG_S: Final = 30.0
 """After a snapshot was received, the log entries after it are kept for this long: the receiver needs them next."""
 
@@ -80,8 +78,6 @@ class SnapshotServer:
         self._expected: dict[int, float] = {}
         """Members that were offered a snapshot, or may have abandoned theirs -> deadline for their next read (loop
         time)."""
-        self._too_old: set[int] = set()
-        """Members of `_expected` that cannot read the format of this store."""
         self._kept: list[tuple[float, int]] = []
         """(expiry, index): the log from this index on is kept for a member that has received a snapshot."""
         self._receivers: set[int] = set()
@@ -106,29 +102,25 @@ class SnapshotServer:
     def expect(self, member_id: int) -> None:
         """That member was offered a snapshot. If it does not start fetching in time, `on_ended` is called."""
         self._expected[member_id] = self._loop.time() + IDLE_S
-        self._too_old.discard(member_id)
 
     def on_member_connected(self, member_id: int) -> None:
-        """That member has connected, perhaps after a restart. If it was too old for a snapshot, it may have been
-        upgraded, so offer one again. If it was reading a snapshot, check that it resumes. If it was offered one, its
-        response that it needs none may have been lost with the previous connection."""
-        if member_id in self._too_old:
-            self._give_up_waiting(member_id)
-        elif member_id in self._expected or any(each.reader == member_id for each in self._open.values()):
+        """That member has connected, perhaps after a restart. If it was reading a snapshot, check that it resumes. If
+        it was offered one, its response that it needs none may have been lost with the previous connection."""
+        if member_id in self._expected or any(each.reader == member_id for each in self._open.values()):
             soon_s = self._loop.time() + RESUME_TIMEOUT_S
             self._expected[member_id] = min(self._expected.get(member_id, soon_s), soon_s)
 
     def on_member_lost(self, member_id: int) -> None:
         """The connection to that member has broken, and the snapshot offer may be lost. Do not wait for a response."""
-        if member_id in self._expected and member_id not in self._too_old:
+        if member_id in self._expected:
             self._give_up_waiting(member_id)
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
     def open(self, call: Call, reader: int, request: peer_pb2.OpenCopyRequest) -> None:
-        reads = request.schema_version or 1
-        if reads < SCHEMA_VERSION:
-            self._reject_too_old(call, reader, reads)
+        if request.schema_version < SCHEMA_VERSION:
+            formats = f"it reads stores of format {request.schema_version}, and the snapshot has {SCHEMA_VERSION}"
+            call.fail(Code.FAILED_PRECONDITION, f"upgrade this member first: {formats}")
         else:
             when_whole(self._loop, self._backend, call, lambda: self._open_now(call, reader, request))
 
@@ -153,7 +145,6 @@ class SnapshotServer:
             call.fail(Code.OUT_OF_RANGE, behind)
             return
         self._expected.pop(reader, None)
-        self._too_old.discard(reader)
         copy_id = secrets.randbits(64) or 1
         self._open[copy_id] = _OpenSnapshot(snapshot, reader, self._loop.time())
         self.transfers.of(reader).in_flight += 1
@@ -178,30 +169,12 @@ class SnapshotServer:
                 self._check = self._checks.start(snapshot)
                 self._check.add_done_callback(lambda _: snapshot.close())
 
-    def _reject_too_old(self, call: Call, reader: int, reads: int) -> None:
-        """Reject before the transfer, because the member could not read the store afterwards."""
-        if reader in self._expected:
-            self._expected[reader] = self._loop.time() + TOO_OLD_S
-            self._too_old.add(reader)
-        fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": SCHEMA_VERSION}
-        _log.warning(
-            "lagging peer does not support this store format: upgrade it so that it can catch up",
-            extra={"kv": fields},
-        )
-        # The other member logs this text.
-        call.fail(
-            Code.FAILED_PRECONDITION,
-            f"upgrade this member first: it reads stores of format {reads}, and the snapshot would have format "
-            f"{SCHEMA_VERSION}",
-        )
-
     def read(self, call: Call, request: peer_pb2.ReadCopyRequest) -> None:
         opened = self._open.get(request.copy_id)
         if opened is None or opened.ended:
             call.fail(Code.NOT_FOUND, "this snapshot is closed")
             return
         self._expected.pop(opened.reader, None)
-        self._too_old.discard(opened.reader)
         opened.used_s = self._loop.time()
         opened.reading += 1
         size = min(request.size_bytes, MAX_CHUNK_BYTES)
@@ -247,7 +220,6 @@ class SnapshotServer:
 
     def _give_up_waiting(self, member_id: int) -> None:
         del self._expected[member_id]
-        self._too_old.discard(member_id)
         self._on_ended(member_id, False)
 
     def _end(self, copy_id: int, received: bool | None) -> None:

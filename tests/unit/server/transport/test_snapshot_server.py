@@ -318,34 +318,15 @@ def test_unfetched_offer_times_out(harness: Harness) -> None:
 # --- members that read an older format --------------------------------------------------------------------------------
 
 
-def test_member_with_older_format_is_told_to_upgrade(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
-    """The first release does not send its format, which is 1."""
+def test_member_with_older_format_is_told_to_upgrade(harness: Harness) -> None:
     harness.snapshots.expect(READER)
-    rejected = harness.open(reads=0)
+    rejected = harness.open(reads=1)
     assert rejected.status is not None
     assert rejected.status[0] is Code.FAILED_PRECONDITION
     assert rejected.status[1].startswith("upgrade this member first: it reads stores of format 1")
-    assert "upgrade it" in caplog.text
     assert not harness.created, "a snapshot would pin pages of the store"
     for reads in (SCHEMA_VERSION, SCHEMA_VERSION + 1):
         assert harness.open(OTHER, reads=reads).status == (Code.OK, "")
-
-
-def test_outdated_member_gets_new_offer_when_it_reconnects(harness: Harness) -> None:
-    """An upgrade is a restart. Until then offers are rare, because each rejection is logged on both members."""
-    for _ in range(2):
-        harness.snapshots.expect(READER)
-        harness.open(reads=1)
-        harness.tick(module.TOO_OLD_S - 1.0)
-        assert harness.ended == []
-        harness.snapshots.on_member_connected(READER)
-        harness.snapshots.on_member_connected(READER)
-        assert harness.ended == [(READER, False)]
-        harness.ended.clear()
-    harness.snapshots.expect(READER)
-    harness.open(reads=1)
-    harness.tick(module.TOO_OLD_S)
-    assert harness.ended == [(READER, False)]
 
 
 @pytest.mark.parametrize("fetches", [True, False])
