@@ -312,7 +312,6 @@ class Node:
         self.installer = Installer(
             peer_manager.identity,
             self.backend,
-            self.backend.directory,
             self._pausables,
             self._swap_lock,
             peer_manager,
@@ -327,7 +326,7 @@ class Node:
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
         self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peer_manager.clocks_ahead_s)
-        peer_manager.store_replaced.subscribe(self._on_store_replaced)
+        self.installer.store_replaced.subscribe(self._on_store_replaced)
         self._apply_stage.members_changed.subscribe(raft.on_members_changed, peer_manager.on_members_changed)
         self._ticked.subscribe(peer_manager.on_tick, self.leadership.on_tick, self._leader_priority.on_tick)
 
@@ -347,7 +346,7 @@ class Node:
             self._forbids_repair,
         )
         self.content_checks = ContentChecks(raft, self.config, links, content, self.compactor.hashes, self.divergence)
-        self.peer_manager.store_replaced.subscribe(content.on_store_replaced, self.divergence.on_store_replaced)
+        self.installer.store_replaced.subscribe(content.on_store_replaced, self.divergence.on_store_replaced)
         self._apply_stage.applied.subscribe(self.divergence.on_applied, content.on_applied)
         self._ticked.subscribe(self.content_checks.on_tick)
 
@@ -584,7 +583,7 @@ class Node:
         self.installer.draining.subscribe(partial(conditions.set, Condition.REPLACING))
         on_lost_history = partial(conditions.set, Condition.SALVAGED)
         self._lost_history = LostHistory(self.store, self.alarms, self.propose, on_lost_history)
-        self.peer_manager.store_replaced.subscribe(self._lost_history.check)
+        self.installer.store_replaced.subscribe(self._lost_history.check)
         self._ticked.subscribe(poll, self._lost_history.check)
 
     def _make_start_checks(self, booted: Booted, tls: Tls | None) -> None:

@@ -94,8 +94,6 @@ class PeerManager:
         self.members_updated: Final[Hook[[]]] = Hook()
         self.link_closed: Final[Hook[[int]]] = Hook()
         """With the id of a removed member."""
-        self.store_replaced: Final[Hook[[]]] = Hook()
-        """A snapshot was installed: all state in memory must be loaded again."""
         self._known: tuple[Member, ...] = ()
         """The members as of the last update of the links."""
         self._reported_s: dict[int, float] = {}
@@ -263,9 +261,6 @@ class PeerManager:
     @property
     def last_index(self) -> int:
         return self._rawnode.last_index
-
-    def on_store_replaced(self) -> None:
-        self.store_replaced.emit()
 
     # --- peer information ---------------------------------------------------------------------------------------------
 

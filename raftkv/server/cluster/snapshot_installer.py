@@ -20,15 +20,14 @@ from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
 from raftkv.rpc.codes import RpcError
 from raftkv.server.hooks import Hook
-from raftkv.server.transport import SnapshotInfo, fetch_snapshot
+from raftkv.server.transport import fetch_snapshot
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
 from raftkv.storage.upgrade import convert_file
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
+    from raftkv.pb.peer_pb2 import OpenCopyResponse
     from raftkv.raft import Message
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.maintenance.defragment import Pausable
@@ -56,9 +55,6 @@ class Receiver(Protocol):
     def on_snapshot_ready(self, message: Message) -> bool:
         """Step the snapshot message into the core. False: the core does not need it."""
 
-    def on_store_replaced(self) -> None:
-        """The store was replaced: load everything in memory from the new one."""
-
     @property
     def last_index(self) -> int:
         """The last index of the Raft log."""
@@ -69,7 +65,6 @@ class Installer:
         self,
         identity: Identity,
         backend: Backend,
-        store_dir: Path,
         pausables: Sequence[Pausable],
         swap_lock: asyncio.Lock,
         receiver: Receiver,
@@ -82,7 +77,6 @@ class Installer:
         self._contradicts = contradicts
         self._identity = identity
         self._backend = backend
-        self._store_dir = store_dir
         self._pausables = pausables
         self._swap_lock = swap_lock
         self._receiver = receiver
@@ -104,6 +98,8 @@ class Installer:
         """The last log index when the disk was too full for a snapshot."""
         self.draining: Final[Hook[[bool]]] = Hook()
         """True while new long reads must be rejected, so that the store can be replaced."""
+        self.store_replaced: Final[Hook[[]]] = Hook()
+        """A snapshot was installed: all state in memory must be loaded again."""
         self.installed = 0
         self.failed = 0
         self.transfers = TransferTable("etcd_network_snapshot_receive_total_duration_seconds")
@@ -179,10 +175,10 @@ class Installer:
         transfers = self.transfers.of(message.sender)
         transfers.in_flight += 1
 
-        def begin(info: SnapshotInfo) -> ReceivedSnapshot:
-            fields = {"from": f"{message.sender:x}", "index": info.applied, "size_bytes": info.size_bytes}
+        def begin(info: OpenCopyResponse) -> ReceivedSnapshot:
+            fields = {"from": f"{message.sender:x}", "index": info.index, "size_bytes": info.size_bytes}
             _log.info("fetching snapshot from leader", extra={"kv": fields})
-            received = ReceivedSnapshot(self._store_dir, info.size_bytes)
+            received = ReceivedSnapshot(self._backend.directory, info.size_bytes)
             if cancelled.is_set():
                 received.discard()
                 raise BackendError("the transfer was cancelled")
@@ -232,23 +228,23 @@ class Installer:
             transfers.succeeded += 1
             transfers.durations.observe(loop.time() - started_s)
             self.saves.observe(loop.time() - started_s)
-            if self._contradicts(Lineage.load(receiving[0].lineage), (info.applied, info.term)):
+            if self._contradicts(Lineage.load(receiving[0].lineage), (info.index, info.term)):
                 self._stopped = True
                 self._spawn(_discard(receiving[0]))
             self._offer_to_core(message, receiving[0], info)
         finally:
             transfers.in_flight -= 1
 
-    def _finish(self, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
+    def _finish(self, received: ReceivedSnapshot, info: OpenCopyResponse) -> None:
         """In a thread: verify the snapshot, write this member's identity into it, and sync it."""
         identity = self._identity
-        expect = Expected(info.applied, info.term, identity.cluster_id, info.conf_state, identity.member_id)
+        expect = Expected(info.index, info.term, identity.cluster_id, info.conf_state, identity.member_id)
         received.finish(expect, convert_file)
 
-    def _offer_to_core(self, message: Message, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
+    def _offer_to_core(self, message: Message, received: ReceivedSnapshot, info: OpenCopyResponse) -> None:
         if self._stopped:
             return  # the next start removes it, because the WAL has no record of it
-        message.snapshot = Snapshot(info.applied, info.term, decode_conf_state(info.conf_state))
+        message.snapshot = Snapshot(info.index, info.term, decode_conf_state(info.conf_state))
         self._received = received
         if not self._receiver.on_snapshot_ready(message):
             self._received = None
@@ -280,7 +276,7 @@ class Installer:
             if self._stopped:
                 return  # the next start puts it in place
             self._backend.install(received)
-            self._receiver.on_store_replaced()
+            self.store_replaced.emit()
         except Exception as failure:
             # The WAL refers to a store that is not in place, so the member must stop. The next start finishes this.
             self._on_failed(failure)

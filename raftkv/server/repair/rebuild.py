@@ -56,8 +56,9 @@ from raftkv.server.repair.survey import (
     verify_peer,
 )
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import Identity, SnapshotInfo, fetch_snapshot
+from raftkv.server.transport import Identity, fetch_snapshot
 from raftkv.server.transport.protocol import TEXT_OTHER_DATA, TEXT_REMOVED, TEXT_UNPROVEN, rejection_in
+from raftkv.server.transport.snapshot_fetch import Progress
 from raftkv.storage.backend import (
     BackendError,
     Expected,
@@ -94,9 +95,6 @@ if TYPE_CHECKING:
     from raftkv.storage.wal.remains import WalRemains
 
 _log = logging.getLogger(__name__)
-
-Progress = Callable[[int, int], None]
-"""progress(bytes written, total bytes)"""
 
 APPLY_WAIT_S: Final = 3.0
 """How long a peer may take to apply the leader's last entry."""
@@ -368,10 +366,10 @@ class Rebuild:
     ) -> tuple[ReceivedSnapshot, LogPosition]:
         """Download, verify and fsync a snapshot next to the store. A failure leaves nothing behind. `check` may reject
         the snapshot before the download."""
-        offered: list[SnapshotInfo] = []
+        offered: list[peer_pb2.OpenCopyResponse] = []
 
-        def check_offer(info: SnapshotInfo) -> None:
-            check(LogPosition(info.applied, info.term))
+        def check_offer(info: peer_pb2.OpenCopyResponse) -> None:
+            check(LogPosition(info.index, info.term))
             offered.append(info)
 
         try:
@@ -382,7 +380,7 @@ class Rebuild:
                 raise
             # The corrupt store has to make way. If the peer's is corrupt too, it may have records that no other has.
             _log.info("no disk space for both stores, waiting until the peer has verified its own")
-            if reason := await verify_peer(self._identity, source.peer.ID, source.url, info.applied, self._tls):
+            if reason := await verify_peer(self._identity, source.peer.ID, source.url, info.index, self._tls):
                 raise NoSpaceError(
                     f"{failure}. The old store is kept, because {name_of(source.peer)} {reason}"
                 ) from failure
@@ -392,11 +390,11 @@ class Rebuild:
         return await self._download(source, min_index, check_offer)
 
     async def _download(
-        self, source: _Source, min_index: int, check: Callable[[SnapshotInfo], None]
+        self, source: _Source, min_index: int, check: Callable[[peer_pb2.OpenCopyResponse], None]
     ) -> tuple[ReceivedSnapshot, LogPosition]:
         started: list[ReceivedSnapshot] = []
 
-        def begin(info: SnapshotInfo) -> ReceivedSnapshot:
+        def begin(info: peer_pb2.OpenCopyResponse) -> ReceivedSnapshot:
             check(info)
             started.append(self._reserve(info.size_bytes))
             return started[0]
@@ -404,13 +402,13 @@ class Rebuild:
         try:
             peer_id, url = source.peer.ID, source.url
             info = await fetch_snapshot(self._identity, peer_id, url, min_index, begin, source.progress, self._tls)
-            expected = Expected(info.applied, info.term, self.ids.cluster_id, info.conf_state, self.ids.member_id)
+            expected = Expected(info.index, info.term, self.ids.cluster_id, info.conf_state, self.ids.member_id)
             await run_detached(partial(started[0].finish, expected, convert_file))
         except Exception:  # not when cancelled: a thread may still use the file, and the next start deletes it
             for received in started:
                 received.discard()
             raise
-        return started[0], LogPosition(info.applied, info.term)
+        return started[0], LogPosition(info.index, info.term)
 
     def _reserve(self, size_bytes: int) -> ReceivedSnapshot:
         """On a full disk, the files of an earlier repair are deleted."""

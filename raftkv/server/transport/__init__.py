@@ -10,7 +10,7 @@ from raftkv.server.transport.link import Link
 from raftkv.server.transport.links import Links
 from raftkv.server.transport.protocol import TEXT_NOT_LEADER, Identity
 from raftkv.server.transport.service import PeerService
-from raftkv.server.transport.snapshot_fetch import SnapshotInfo, fetch_snapshot
+from raftkv.server.transport.snapshot_fetch import fetch_snapshot
 from raftkv.server.transport.snapshot_server import SnapshotServer
 
 __all__ = [
@@ -21,7 +21,6 @@ __all__ = [
     "Link",
     "Links",
     "PeerService",
-    "SnapshotInfo",
     "SnapshotServer",
     "fetch_snapshot",
 ]

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import google_crc32c
 from google.protobuf.message import DecodeError, Message
@@ -39,17 +39,6 @@ STALL_TIMEOUT_S: Final = 30.0
 RETRY_S: Final = 0.2
 
 
-class SnapshotInfo(NamedTuple):
-    """The snapshot's metadata, as reported by the serving member."""
-
-    size_bytes: int
-    applied: int
-    """Index of the last entry in it."""
-    term: int
-    conf_state: bytes
-    """As `raftkv.raft.codec.encode_conf_state` writes it."""
-
-
 class Receiver(Protocol):
     """Writes the chunks."""
 
@@ -57,7 +46,7 @@ class Receiver(Protocol):
         """Called in a thread. The same chunk may come again. Raises OSError."""
 
 
-Begin = Callable[[SnapshotInfo], Receiver]
+Begin = Callable[[peer_pb2.OpenCopyResponse], Receiver]
 """Called in a thread, because it may have to free disk space."""
 Progress = Callable[[int, int], None]
 """progress(bytes written, bytes in total)"""
@@ -73,7 +62,7 @@ async def fetch_snapshot(
     tls: Tls | None = None,
     *,
     retry_for_s: float = 0.0,
-) -> SnapshotInfo:
+) -> peer_pb2.OpenCopyResponse:
     """Fetch a whole snapshot from the member at `url` (`tls`: for https), and return once the last chunk is written.
 
     `retry_for_s`: how long to retry if the peer is unreachable or cannot serve a snapshot now. The peer keeps the
@@ -105,10 +94,9 @@ class _Fetch:
         self._progress_s = self._loop.time()
         """When the last chunk arrived."""
 
-    async def run(self, min_index: int, begin: Begin, retry_for_s: float) -> SnapshotInfo:
-        opened = await self._open(min_index, self._loop.time() + retry_for_s)
-        info = SnapshotInfo(opened.size_bytes, opened.index, opened.term, opened.conf_state)
-        self._copy_id, self._size_bytes = opened.copy_id, info.size_bytes
+    async def run(self, min_index: int, begin: Begin, retry_for_s: float) -> peer_pb2.OpenCopyResponse:
+        info = await self._open(min_index, self._loop.time() + retry_for_s)
+        self._copy_id, self._size_bytes = info.copy_id, info.size_bytes
         receiver = await self._loop.run_in_executor(None, begin, info)
         self._progress_s = self._loop.time()
         offsets = iter(range(0, info.size_bytes, CHUNK_BYTES))

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from raftkv.pb.peer_pb2 import OpenCopyResponse
 from raftkv.raft import ConfState, Message, MessageType, Snapshot
 from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.cluster import snapshot_installer as module
 from raftkv.server.cluster.snapshot_installer import Installer
-from raftkv.server.transport import SnapshotInfo
 from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.schema import NO_LINEAGE
 from tests.support.async_waiting import until
@@ -23,7 +23,7 @@ from tests.support.patience import PATIENCE_S
 from tests.unit.server.peers_support import ME, PEER, PEERS
 
 CONF = ConfState(voters=(ME, PEER))
-INFO = SnapshotInfo(4096, 45, 3, encode_conf_state(CONF))
+INFO = OpenCopyResponse(size_bytes=4096, index=45, term=3, conf_state=encode_conf_state(CONF))
 URL = "http://b:2380"
 NEXT, THIRD = 0x71, 0x72
 """Leaders after PEER."""
@@ -59,12 +59,13 @@ class Harness:
         self.events: list[Any] = []
         self.failed: list[Exception] = []
         self.tasks: list[asyncio.Task[None]] = []
+        self.directory = directory
         self.wanted = True
         self.last_index = 45
         self.offered: list[Message] = []
         self.fetched: list[tuple[int, str]] = []
         """(member, URL) of each transfer that has started."""
-        self.arrives: asyncio.Future[SnapshotInfo] = asyncio.get_running_loop().create_future()
+        self.arrives: asyncio.Future[OpenCopyResponse] = asyncio.get_running_loop().create_future()
         self.whole = asyncio.Event()
         """Cleared to stall the chunks."""
         self.whole.set()
@@ -86,9 +87,8 @@ class Harness:
         this: Any = self
         identity = PEERS._replace(member_id=ME)
         self.swap_lock = asyncio.Lock()
-        self.installer = Installer(
-            identity, this, directory, (this,), self.swap_lock, this, self._spawn, self.failed.append
-        )
+        self.installer = Installer(identity, this, (this,), self.swap_lock, this, self._spawn, self.failed.append)
+        self.installer.store_replaced.subscribe(lambda: self.events.append("loaded"))
         self.installer.draining.subscribe(lambda is_draining: setattr(self, "reject_pins", is_draining))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -97,7 +97,7 @@ class Harness:
 
     async def _fetch_snapshot(
         self, _identity: Any, peer_id: int, url: str, min_index: int, begin: Any, _progress: Any, _tls: Any, **_: Any
-    ) -> SnapshotInfo:
+    ) -> OpenCopyResponse:
         self.fetched.append((peer_id, url))
         assert min_index in (40, 60)
         try:
@@ -133,9 +133,6 @@ class Harness:
     def on_snapshot_ready(self, message: Message) -> bool:
         self.offered.append(message)
         return self.wanted
-
-    def on_store_replaced(self) -> None:
-        self.events.append("loaded")
 
     # --- test controls ------------------------------------------------------------------------------------------------
 

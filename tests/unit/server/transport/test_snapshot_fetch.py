@@ -18,7 +18,6 @@ from raftkv.rpc.service import Routes, build_routes
 from raftkv.server.transport import (
     Identity,
     PeerService,
-    SnapshotInfo,
     SnapshotServer,
     fetch_snapshot,
     snapshot_server,
@@ -103,7 +102,7 @@ class Sender:
 class Receiver:
     """Collects the chunks, which arrive from several threads."""
 
-    def __init__(self, info: SnapshotInfo) -> None:
+    def __init__(self, info: peer_pb2.OpenCopyResponse) -> None:
         self.content = bytearray(info.size_bytes)
         self.chunks: list[tuple[int, int]] = []
         self._lock = threading.Lock()
@@ -121,18 +120,20 @@ class Receiver:
 class Fetcher:
     def __init__(self, sender: Sender) -> None:
         self._sender = sender
-        self.info: list[SnapshotInfo] = []
+        self.info: list[peer_pb2.OpenCopyResponse] = []
         self.receivers: list[Receiver] = []
         self.write_error: OSError | None = None
         self.progress: list[tuple[int, int]] = []
 
-    def begin(self, info: SnapshotInfo) -> Receiver:
+    def begin(self, info: peer_pb2.OpenCopyResponse) -> Receiver:
         self.info.append(info)
         self.receivers.append(Receiver(info))
         self.receivers[-1].failure = self.write_error
         return self.receivers[-1]
 
-    async def fetch(self, min_index: int = INDEX, identity: Identity = PEERS, retry_for_s: float = 0.0) -> SnapshotInfo:
+    async def fetch(
+        self, min_index: int = INDEX, identity: Identity = PEERS, retry_for_s: float = 0.0
+    ) -> peer_pb2.OpenCopyResponse:
         def progress(*done: int) -> None:
             self.progress.append(done)
 
@@ -166,7 +167,7 @@ async def test_whole_snapshot_is_transferred(sender: Sender, fetcher: Fetcher) -
     expected = await sender.whole()
     assert len(expected) > 20 * module.CHUNK_BYTES
     info = await fetcher.fetch()
-    assert info == SnapshotInfo(len(expected), INDEX, TERM, b"conf")
+    assert (info.size_bytes, info.index, info.term, info.conf_state) == (len(expected), INDEX, TERM, b"conf")
     assert fetcher.info == [info]
     assert fetcher.content == expected
     offsets = sorted(offset for offset, _ in fetcher.receivers[0].chunks)
@@ -325,7 +326,7 @@ async def test_write_error_fails_transfer_and_notifies_sender(sender: Sender, fe
 
 
 async def test_lack_of_space_fails_transfer_before_first_chunk(sender: Sender, fetcher: Fetcher) -> None:
-    def begin(_info: SnapshotInfo) -> Receiver:
+    def begin(_info: peer_pb2.OpenCopyResponse) -> Receiver:
         raise OSError(28, "no space")
 
     with pytest.raises(OSError, match="no space"):
