@@ -11,6 +11,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -34,7 +35,7 @@ from raftkv.server import Booted, Node
 from raftkv.server.bootstrap.readiness import Readiness
 from raftkv.server.errors import Corrupt, Removed, StopReason, as_corrupt
 from raftkv.server.maintenance.disk_probe import DiskProbe
-from raftkv.server.maintenance.displacement_watch import DisplacementWatch
+from raftkv.server.maintenance.displacement_watch import watch_displacement
 from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
 from raftkv.server.maintenance.prefetcher import Prefetcher
 from raftkv.server.repair.marker import write_marker
@@ -277,32 +278,18 @@ def _guard(config: Config) -> Config:
 
 def _watch_disks(node: Node, booted: Booted) -> None:
     """Start the threads that prefetch the store, and detect a stalled disk or displaced files, until the stop."""
-    config = node.config
-    checks = (
-        Claim(MemberPaths(config.data_dir).member).check,
-        booted.backend.check_in_place,
-        booted.wal.check_in_place,
-    )
-    prefetcher = Prefetcher(booted.backend)
-    node.on_tick(prefetcher.on_tick)
-    threads: list[DiskProbe | LoopWatchdog | DisplacementWatch | Prefetcher] = [
-        prefetcher,
-        LoopWatchdog(node.loop, node.disk_stall.limit_s),
-        DisplacementWatch(node.loop, checks, node.lifecycle.fail),
-    ]
+    config, member_dir, stopped = node.config, MemberPaths(node.config.data_dir).member, threading.Event()
+    node.stopped.add_done_callback(lambda _: stopped.set())
+    checks = (Claim(member_dir).check, booted.backend.check_in_place, booted.wal.check_in_place)
+    node.on_tick(Prefetcher(booted.backend, stopped).on_tick)
+    LoopWatchdog(node.loop, node.disk_stall.limit_s, stopped)
+    watch_displacement(node.loop, checks, node.lifecycle.fail, stopped)
     if not config.unsafe_no_fsync:
-        directories = {"the data directory": MemberPaths(config.data_dir).member}
-        if config.wal_dir.stat().st_dev != MemberPaths(config.data_dir).member.stat().st_dev:
+        directories = {"the data directory": member_dir}
+        if config.wal_dir.stat().st_dev != member_dir.stat().st_dev:
             directories["the WAL directory"] = guarded(config.wal_dir)
         for name, directory in directories.items():
-            threads.append(probe := DiskProbe(directory))
-            node.disk_stall.watch(f"a test write to {name}", probe.in_flight)
-
-    def stop(_stopped: object) -> None:
-        for each in threads:
-            each.stop()
-
-    node.stopped.add_done_callback(stop)
+            node.disk_stall.watch(f"a test write to {name}", DiskProbe(directory, stopped).in_flight)
 
 
 def _open_audit_log(loop: asyncio.AbstractEventLoop, config: Config) -> AuditRecorder | None:

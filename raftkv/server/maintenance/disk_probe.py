@@ -16,22 +16,19 @@ INTERVAL_S: float = 5.0
 
 
 class DiskProbe:
-    """Runs in its own thread until `stop`."""
+    """Runs in its own thread until `stopped` is set."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, stopped: threading.Event) -> None:
         self._directory = directory
         self._is_paused = False
         self._number = 1
-        self._stopped = threading.Event()
+        self._stopped = stopped
         # A daemon thread, so that a write that hangs cannot keep the process alive.
         threading.Thread(target=self._run, name="disk probe", daemon=True).start()
 
     def in_flight(self) -> int | None:
         """A number that identifies the write in flight, if there is one."""
         return None if self._is_paused or self._stopped.is_set() else self._number
-
-    def stop(self) -> None:
-        self._stopped.set()
 
     def _run(self) -> None:
         while not self._stopped.is_set():

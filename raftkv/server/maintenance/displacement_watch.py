@@ -15,29 +15,24 @@ if TYPE_CHECKING:
 INTERVAL_S: Final = 0.25
 
 
-class DisplacementWatch:
-    """Runs in its own thread until `stop`, because a stat may hang with the disk."""
+def watch_displacement(
+    loop: AbstractEventLoop,
+    checks: Sequence[Callable[[], None]],
+    fail: Callable[[Exception], None],
+    stopped: threading.Event,
+) -> None:
+    """Runs the checks until `stopped` is set. They get their own thread, because a stat may hang with the disk."""
 
-    def __init__(
-        self, loop: AbstractEventLoop, checks: Sequence[Callable[[], None]], fail: Callable[[Exception], None]
-    ) -> None:
-        self._loop = loop
-        self._checks = checks
-        self._fail = fail
-        self._stopped = threading.Event()
-        threading.Thread(target=self._run, name="displacement watch", daemon=True).start()
-
-    def stop(self) -> None:
-        self._stopped.set()
-
-    def _run(self) -> None:
-        while not self._stopped.wait(INTERVAL_S):
+    def run() -> None:
+        while not stopped.wait(INTERVAL_S):
             try:
-                for check in self._checks:
+                for check in checks:
                     check()
             except Displaced as found:
                 with suppress(RuntimeError):  # the loop is closed
-                    self._loop.call_soon_threadsafe(self._fail, found)
+                    loop.call_soon_threadsafe(fail, found)
                 return
             except OSError:
                 continue  # proves nothing; a failing disk is reported by the writes
+
+    threading.Thread(target=run, name="displacement watch", daemon=True).start()

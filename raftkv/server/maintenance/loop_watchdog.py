@@ -26,20 +26,17 @@ FRAMES: Final = 4
 
 
 class LoopWatchdog:
-    """Create it in the thread of the loop. It runs until `stop`."""
+    """Create it in the thread of the loop. It runs until `stopped` is set."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, limit_s: float) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, limit_s: float, stopped: threading.Event) -> None:
         self._loop = loop
         self._interval_s = limit_s / CHECKS
         self._thread_id = threading.get_ident()
         self._wait_channel = Path(f"/proc/self/task/{threading.get_native_id()}/wchan")
         self._responded = threading.Event()
         self._responded.set()
-        self._stopped = threading.Event()
+        self._stopped = stopped
         threading.Thread(target=self._run, name="watchdog", daemon=True).start()
-
-    def stop(self) -> None:
-        self._stopped.set()
 
     def _run(self) -> None:
         missed = 0

@@ -22,13 +22,13 @@ REST_S: Final = 60.0
 
 
 class Prefetcher:
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, stopped: threading.Event) -> None:
         self._backend = backend
         self._blocks = getrusage(RUSAGE_THREAD).ru_inblock
         self._tables = backend.tables
         self._next_s = 0.0
         self._thread: threading.Thread | None = None
-        self._is_stopped = False
+        self._stopped = stopped
         self._start()
 
     def on_tick(self, now: float) -> None:
@@ -39,9 +39,6 @@ class Prefetcher:
         elif is_replaced or (self._blocks - before >= COLD_BLOCKS and now >= self._next_s):
             self._tables, self._next_s = self._backend.tables, now + REST_S
             self._start()
-
-    def stop(self) -> None:
-        self._is_stopped = True
 
     def _start(self) -> None:
         with suppress(OSError):
@@ -54,6 +51,6 @@ class Prefetcher:
 
     def _run(self, fd: int) -> None:
         for _ in prefetch(fd, self._backend.size_bytes, STEP_BYTES):
-            if self._is_stopped or self._backend.tables is not self._tables:
+            if self._stopped.is_set() or self._backend.tables is not self._tables:
                 break
         os.close(fd)

@@ -99,13 +99,13 @@ async def test_probe_survives_errors_and_shows_a_write_that_hangs(
 
     monkeypatch.setattr(os, "fdatasync", fdatasync)
     monkeypatch.setattr(disk_probe, "INTERVAL_S", 0.001)
-    probe = DiskProbe(tmp_path)
+    probe = DiskProbe(tmp_path, stopped := threading.Event())
     try:
         await until(lambda: len(calls) == 3)
         assert probe.in_flight() == 3
         assert not os.listdir(tmp_path)
     finally:
-        probe.stop()
+        stopped.set()
         released.set()
     await until(lambda: all(each.name != "disk probe" for each in threading.enumerate()))
 
@@ -124,11 +124,11 @@ async def test_watchdog_names_the_call_that_blocks_the_loop(caplog: pytest.LogCa
 
     logger = logging.getLogger(LoopWatchdog.__module__)
     logger.addFilter(on_record)
-    watchdog = LoopWatchdog(asyncio.get_running_loop(), 0.3)
+    LoopWatchdog(asyncio.get_running_loop(), 0.3, stopped := threading.Event())
     try:
         write_to_a_frozen_disk()
         await until(lambda: "event loop runs again" in caplog.messages)
     finally:
-        watchdog.stop()
+        stopped.set()
         logger.removeFilter(on_record)
     assert caplog.messages[0].startswith("event loop blocked")
