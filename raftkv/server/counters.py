@@ -8,18 +8,6 @@ from collections import Counter
 class Counters:
     """Totals since startup."""
 
-    __slots__ = (
-        "applied_bytes",
-        "backups",
-        "failovers",
-        "last_snapshot_s",
-        "late_heartbeats",
-        "leader_changes",
-        "rate_limited",
-        "slow_applies",
-        "wal_bytes",
-    )
-
     def __init__(self) -> None:
         self.leader_changes = 0
         self.failovers = 0

@@ -8,8 +8,6 @@ from raftkv.observability.metrics import new_histogram
 class Durations:
     """Seconds."""
 
-    __slots__ = ("apply", "hash", "hash_kv", "loop_lag", "snapshot", "wal_fsync", "wal_write")
-
     def __init__(self) -> None:
         self.apply = new_histogram("etcd_server_apply_duration_seconds")
         """For each batch of entries."""

@@ -34,25 +34,6 @@ Renewed: TypeAlias = Callable[[Context, int | Exception], None]
 
 
 class LeaseKeeper:
-    __slots__ = (
-        "_arrivals_s",
-        "_checkpoints",
-        "_clock",
-        "_extend_s",
-        "_has_space_for",
-        "_in_flight",
-        "_last_scan_s",
-        "_last_tick_s",
-        "_late_s",
-        "_leader_term",
-        "_lessor",
-        "_postponed",
-        "_propose",
-        "_suspended_s",
-        "_term",
-        "expired",
-    )
-
     def __init__(
         self,
         lessor: Lessor,

@@ -59,17 +59,6 @@ class Periodic:
     It counts samples instead of comparing times, so a late sample keeps more history and never less.
     """
 
-    __slots__ = (
-        "_oldest",
-        "_period_s",
-        "_revision_aged",
-        "_samples",
-        "_since_compaction",
-        "first_sample_s",
-        "interval_s",
-        "mode",
-    )
-
     def __init__(self, period_s: float, revision_aged: Callable[[float], int]) -> None:
         self._period_s = period_s
         self._revision_aged = revision_aged
@@ -102,8 +91,6 @@ class Periodic:
 
 class LastRevisions:
     """Keeps the last `revisions` revisions."""
-
-    __slots__ = ("_kept", "first_sample_s", "interval_s", "mode")
 
     def __init__(self, revisions: int) -> None:
         self.mode = "revision"
@@ -140,18 +127,6 @@ def make_plan(settings: AutoCompaction, revision_aged: Callable[[float], int]) -
 
 
 class AutoCompactor:
-    __slots__ = (
-        "_compacted",
-        "_in_flight",
-        "_is_full",
-        "_is_leader",
-        "_next_full_s",
-        "_next_sample_s",
-        "_plan",
-        "_propose",
-        "_store",
-    )
-
     def __init__(
         self,
         plan: Plan,

@@ -26,8 +26,6 @@ class _Superseded(Exception):
 
 
 class CompactionHashes:
-    __slots__ = ("_backend", "_results", "_store")
-
     def __init__(self, backend: Backend, store: Store) -> None:
         self._backend = backend
         self._store = store

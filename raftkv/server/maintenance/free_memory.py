@@ -21,8 +21,6 @@ _trim: Final = find_function("malloc_trim")
 
 
 class FreeMemory:
-    __slots__ = ("_cache", "_trimmed_s")
-
     def __init__(self, now_s: float, cache: RangeCache) -> None:
         self._trimmed_s = now_s
         self._cache = cache

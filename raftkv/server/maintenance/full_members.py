@@ -33,24 +33,6 @@ TRANSFER_TIMEOUT_S: Final = 10.0
 
 
 class FullMembers:
-    __slots__ = (
-        "_applier",
-        "_call_leader",
-        "_clock",
-        "_connected_since",
-        "_full_since_s",
-        "_leader_since_s",
-        "_members",
-        "_own_id",
-        "_rawnode",
-        "_reported_s",
-        "_reporting",
-        "_start_transfer",
-        "_tried",
-        "_tries",
-        "_unreachable_since_s",
-    )
-
     def __init__(
         self,
         own_id: int,

@@ -14,8 +14,6 @@ NO_LIMIT: Final = 1 << 62
 
 
 class LogReaders:
-    __slots__ = ("_count", "_until_s")
-
     def __init__(self) -> None:
         self._count = 0
         self._until_s = 0.0

@@ -17,8 +17,6 @@ INTERVAL_S: Final = 0.1
 
 
 class LoopLag:
-    __slots__ = ("_due_s", "_lags", "_loop", "_timer")
-
     def __init__(self, loop: asyncio.AbstractEventLoop, lags: Histogram) -> None:
         self._loop = loop
         self._lags = lags

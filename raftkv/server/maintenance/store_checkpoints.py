@@ -40,29 +40,6 @@ MAX_SEGMENTS: Final = 2
 
 
 class Checkpoints:
-    __slots__ = (
-        "_active_s",
-        "_applied",
-        "_applied_s",
-        "_backend",
-        "_batches",
-        "_checkpoint",
-        "_last_s",
-        "_log_floor",
-        "_loop",
-        "_on_failed",
-        "_paused",
-        "_quota",
-        "_started",
-        "_syncing",
-        "_threads",
-        "_wal",
-        "durable_s",
-        "durations",
-        "lacks_space",
-        "log_bytes",
-    )
-
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,

@@ -19,8 +19,6 @@ EVENTS_PER_STEP: Final = 500
 
 
 class WatchCatchUp:
-    __slots__ = ("_backend", "_hub", "_running", "_scheduler")
-
     def __init__(self, hub: WatchHub, backend: Backend, scheduler: Scheduler) -> None:
         self._hub = hub
         self._backend = backend

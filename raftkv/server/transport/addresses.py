@@ -17,8 +17,6 @@ MAX_OTHERS: Final = 4
 
 
 class Addresses:
-    __slots__ = ("_others", "_position", "listed")
-
     def __init__(self, listed: Iterable[str]) -> None:
         self.listed = tuple(listed)
         """The URLs in the member list. At least one."""

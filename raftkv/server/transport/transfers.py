@@ -13,8 +13,6 @@ MAX_MEMBERS: Final = 64
 class Transfers:
     """The counters for one member."""
 
-    __slots__ = ("durations", "failed", "in_flight", "succeeded")
-
     def __init__(self, family: str) -> None:
         self.succeeded = 0
         self.failed = 0
@@ -25,8 +23,6 @@ class Transfers:
 
 class TransferTable:
     """Member id -> its transfers."""
-
-    __slots__ = ("_family", "members")
 
     def __init__(self, family: str) -> None:
         """`family`: the histogram of how long they take."""
