@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from raftkv.config.model import Config
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.security.authenticator import SignedTokens
+    from raftkv.server.security.jwt_tokens import JwtTokens
 
 _log = logging.getLogger(__name__)
 
@@ -251,7 +251,7 @@ class _Opener:
         await self.server.open_peers(service, self.starting.handle_peer)
 
 
-def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:
+def new_node(config: Config, booted: Booted, signed_tokens: JwtTokens | None, to_peers: Tls | None) -> Node:
     """If the data is corrupt, raises Restart or StartError."""
     try:
         return Node(asyncio.get_running_loop(), config, booted, errors.status_of, signed_tokens, to_peers)
@@ -311,7 +311,7 @@ def _start_tracing(loop: asyncio.AbstractEventLoop, config: Config) -> Tracer | 
     return start_tracer(loop, config.tracing)
 
 
-def _load_signed_tokens(config: Config) -> SignedTokens | None:
+def _load_signed_tokens(config: Config) -> JwtTokens | None:
     """None for simple tokens. Raises StartError for unusable keys, before any file or socket is opened."""
     if config.auth_token.kind != "jwt":
         return None

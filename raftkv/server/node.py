@@ -107,7 +107,7 @@ if TYPE_CHECKING:
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.cluster.leader_calls import Status
     from raftkv.server.maintenance.defragment import Pausable
-    from raftkv.server.security.authenticator import SignedTokens
+    from raftkv.server.security.jwt_tokens import JwtTokens
     from raftkv.state.apply import Batch
     from raftkv.storage.wal import SyncResult
 
@@ -134,7 +134,7 @@ class Node:
         config: Config,
         booted: Booted,
         status_of: Callable[[Exception], Status],
-        signed_tokens: SignedTokens | None = None,
+        signed_tokens: JwtTokens | None = None,
         to_peers: Tls | None = None,
     ) -> None:
         """`status_of`: maps an error to its gRPC status (api.errors). `signed_tokens`: for --auth-token=jwt.

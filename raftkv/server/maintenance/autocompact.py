@@ -11,7 +11,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import rpc_pb2
 from raftkv.state.apply import Kind, Response, Result
@@ -36,23 +36,6 @@ FULL_INTERVAL_S: Final = 5.0
 """Under a NOSPACE alarm, what has expired is compacted this often."""
 
 
-class Plan(Protocol):
-    mode: str
-    first_sample_s: float
-    """From the start to the first sample."""
-    interval_s: float
-    """From one sample to the next."""
-
-    def sample(self, revision: int) -> int:
-        """Record the current revision; returns what may be compacted now, 0 or less for nothing."""
-
-    def expired(self, revision: int) -> int:
-        """The same without recording it, and whether or not a compaction is due."""
-
-    def on_compacted(self) -> None:
-        """The revision that `sample` returned last has been compacted."""
-
-
 class Periodic:
     """Keeps the history of the last `period_s` seconds.
 
@@ -66,6 +49,7 @@ class Periodic:
         """The last sample that has expired."""
         self.mode = "periodic"
         self.first_sample_s = 0.0
+        """From the start to the first sample."""
         self.interval_s = min(period_s, HOUR_S) / SAMPLES_PER_COMPACTION
         kept = math.ceil(max(period_s / HOUR_S, 1) * SAMPLES_PER_COMPACTION)
         self._samples: deque[int] = deque(maxlen=kept)
@@ -75,6 +59,7 @@ class Periodic:
         """Samples since the last compaction. Once there are SAMPLES_PER_COMPACTION, the next one is due."""
 
     def sample(self, revision: int) -> int:
+        """Record the current revision; returns what may be compacted now, 0 or less for nothing."""
         samples = self._samples
         self._since_compaction += 1
         if len(samples) == samples.maxlen:
@@ -83,6 +68,7 @@ class Periodic:
         return self.expired(revision) if self._since_compaction >= SAMPLES_PER_COMPACTION else 0
 
     def expired(self, revision: int) -> int:
+        """The same without recording it, and whether or not a compaction is due."""
         return self._oldest or self._revision_aged(self._period_s)
 
     def on_compacted(self) -> None:
@@ -90,7 +76,7 @@ class Periodic:
 
 
 class LastRevisions:
-    """Keeps the last `revisions` revisions."""
+    """Keeps the last `revisions` revisions. It has the methods of `Periodic`."""
 
     def __init__(self, revisions: int) -> None:
         self.mode = "revision"
@@ -104,6 +90,9 @@ class LastRevisions:
         return revision - self._kept
 
     def on_compacted(self) -> None: ...
+
+
+Plan: TypeAlias = Periodic | LastRevisions
 
 
 def revision_by_age(backend: Backend, store: Store, age_s: float) -> int:

@@ -17,7 +17,7 @@ import string
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import bcrypt
 
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from raftkv.config.model import Config
     from raftkv.scheduler import Flow
     from raftkv.server.callbacks import Linearizable, Propose
+    from raftkv.server.security.jwt_tokens import JwtTokens
     from raftkv.state.apply import Applier, Result
     from raftkv.state.auth import AuthStore
 
@@ -74,14 +75,6 @@ class PasswordTooLong(NodeError):
 
     def __init__(self) -> None:
         super().__init__(f"bcrypt: password length exceeds {MAX_PASSWORD_BYTES} bytes")
-
-
-class SignedTokens(Protocol):
-    """See `jwt_tokens.JwtTokens`."""
-
-    def sign(self, user: str, auth_revision: int) -> str: ...
-
-    def verify(self, token: str) -> Identity: ...
 
 
 class _Waiting(NamedTuple):
@@ -131,7 +124,7 @@ class Authenticator:
         applier: Applier,
         propose: Propose,
         linearizable: Linearizable,
-        signed: SignedTokens | None,
+        signed: JwtTokens | None,
     ) -> None:
         """`signed`: None for simple tokens."""
         self._loop = loop
