@@ -11,6 +11,7 @@ import asyncio
 import dataclasses
 import logging
 from collections.abc import Mapping
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import DecodeError
@@ -84,11 +85,9 @@ async def discovered(config: Config) -> Config:
 async def _by_registry(config: Config, settings: Discovery) -> Members:
     urls = [str(url) for url in config.initial_advertise_peer_urls]
     own_id = f"{member_id(urls, settings.token):x}"
-    registry = _Registry(_EtcdClient(settings), settings.token)
-    try:
+    with closing(_EtcdClient(settings)) as client:
+        registry = _Registry(client, settings.token)
         entries = await registry.join(own_id, ",".join(f"{config.name}={url}" for url in urls))
-    finally:
-        registry.close()
     return _as_members(entries)
 
 
@@ -126,9 +125,6 @@ class _Registry:
         self._client = client
         self._token = token
         self._prefix = f"{REGISTRY}/{token}/members/"
-
-    def close(self) -> None:
-        self._client.close()
 
     async def join(self, own_id: str, registration: str) -> Mapping[str, str]:
         """Register as `own_id` and wait for the others. Returns member id -> registration. Raises StartError."""

@@ -7,32 +7,21 @@ from typing import TYPE_CHECKING, Final
 from raftkv.raft import NOBODY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from raftkv.raft import RawNode
+    from raftkv.config import Config
+    from raftkv.server.consensus.raft_node import RaftNode
 
 FIRST_LINK_S: Final = 5.0
 """A starting member waits this long for a connection to a peer; then it fast-forwards its election timer anyway."""
 
 
 class FirstElection:
-    def __init__(
-        self,
-        rawnode: RawNode,
-        is_only_member: Callable[[], bool],
-        started_s: float,
-        election_ticks: int,
-        *,
-        enabled: bool,
-        pre_vote: bool,
-    ) -> None:
-        """`enabled`: --initial-election-tick-advance."""
-        self._rawnode = rawnode
-        self._is_only_member = is_only_member
-        self._started_s = started_s
-        self._ticks_to_skip = election_ticks - 2
-        self._pre_vote = pre_vote
-        self._enabled = enabled
+    def __init__(self, raft: RaftNode, config: Config) -> None:
+        self._rawnode = raft.core
+        self._is_only_member = raft.is_only_member
+        self._started_s = raft.loop.time()
+        self._ticks_to_skip = config.election_ticks - 2
+        self._pre_vote = config.pre_vote
+        self._enabled = config.initial_election_tick_advance
         self._fast_forwarded = False
 
     def start(self) -> None:

@@ -76,14 +76,7 @@ class PeerManager:
             loop, booted.backend, self._encoded_conf_state, self._on_snapshot_ended, sent_snapshots
         )
         self.log_readers = LogReaders()
-        self.first_election = FirstElection(
-            raft.core,
-            raft.is_only_member,
-            loop.time(),
-            config.election_ticks,
-            enabled=config.initial_election_tick_advance,
-            pre_vote=config.pre_vote,
-        )
+        self.first_election = FirstElection(raft, config)
         self.own_removal = OwnRemoval(
             raft.member_id,
             self.links,

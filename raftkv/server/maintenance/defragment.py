@@ -86,7 +86,7 @@ class Defragmenter:
         self._writers = writers
         self._checkpoints = checkpoints
         self._rebindables = rebindables
-        self._running = False
+        self.running = False
         self._halted = False
         self._job: Defragmentation | None = None
         """The copy that is being written."""
@@ -94,23 +94,19 @@ class Defragmenter:
         """What the last defragmentation made of the store as it was at its start."""
         self.durations = new_histogram("etcd_disk_backend_defrag_duration_seconds")
 
-    @property
-    def running(self) -> bool:
-        return self._running
-
     async def run(self) -> None:
         """Raises DefragmentRejected, NoSpaceError, BackendError or OSError; the store is then as it was."""
         await self.settled()  # concurrent calls take turns, as in etcd
         if self._swap_lock.locked():
             raise DefragmentRejected("a snapshot is being installed, so the store needs no defragmentation")
-        self._running = True
+        self.running = True
         started_s = perf_counter()
         await self._swap_lock.acquire()
         before_bytes = self._backend.size_bytes
         try:
             await self._copy_and_swap()
         finally:
-            self._running = False
+            self.running = False
             self._swap_lock.release()
         self.durations.observe(perf_counter() - started_s)
         _log.info(
@@ -126,7 +122,7 @@ class Defragmenter:
 
     async def settled(self) -> None:
         """Returns when no defragmentation is in progress. Its thread reads the store."""
-        while self._running:
+        while self.running:
             await asyncio.sleep(RETRY_S)
 
     async def _copy_and_swap(self) -> None:
