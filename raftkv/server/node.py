@@ -90,7 +90,7 @@ from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.timeline.events import Events
 from raftkv.server.timeline.samples import Samples
 from raftkv.server.timeline.witness import Witness
-from raftkv.server.transport import PeerService
+from raftkv.server.transport.service import PeerService, Requests
 from raftkv.state.apply import CORRUPT, NOSPACE, Growth, Policy
 from raftkv.state.lease import min_ttl_s
 from raftkv.state.mvcc import times
@@ -520,12 +520,17 @@ class Node:
             self.installer,
             self.divergence,
             self._histories,
-            self.content_checks,
-            self.leader_calls,
-            self.replacements,
             partial(self._describe, advertised_console_url(self.config)),
         )
-        self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
+        requests = Requests(
+            forward=self.leader_calls.on_forwarded,
+            replace=self.replacements.on_request,
+            state_hashes=self.divergence.state_hashes,
+            ballot=self.content_checks.on_poll,
+            hash_content=self.content_checks.on_request,
+            diverged=self.divergence.on_report,
+        )
+        self.peer_service = PeerService(peer_manager, self.inbox, requests, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
         self._failover = Failover(raft, peer_manager.links, self.peer_service.hears_from, self._can_lead, self.config)

@@ -1,5 +1,4 @@
-"""Dispatches what peers send: Raft messages to the core, snapshot offers to the installer, and calls to the
-parts that respond to them."""
+"""Dispatches what peers send: Raft messages to the core, and snapshot offers to the installer."""
 
 from __future__ import annotations
 
@@ -14,16 +13,12 @@ from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.rpc.service import Call
-    from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.cluster.reconfiguration import Reconfiguration
-    from raftkv.server.cluster.replacements import Replacements
     from raftkv.server.cluster.snapshot_installer import Installer
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.time_marks import TimeMarks
-    from raftkv.server.integrity.content_checks import ContentChecks
     from raftkv.server.integrity.divergence import Divergence
     from raftkv.server.integrity.histories import Histories
 
@@ -79,9 +74,6 @@ class Inbox:
         installer: Installer,
         divergence: Divergence,
         histories: Histories,
-        content_checks: ContentChecks,
-        leader_calls: LeaderCalls,
-        replacements: Replacements,
         describe: Callable[[], peer_pb2.ProbeResponse],
     ) -> None:
         """`describe` returns the fields of a probe response that do not come from Raft."""
@@ -92,9 +84,6 @@ class Inbox:
         self._installer = installer
         self._divergence = divergence
         self._histories = histories
-        self._content_checks = content_checks
-        self._leader_calls = leader_calls
-        self._replacements = replacements
         self._describe = describe
 
     def on_peer_message(self, message: Message) -> None:
@@ -141,21 +130,3 @@ class Inbox:
         )
         response.MergeFrom(self._describe())
         return response
-
-    def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
-        self._leader_calls.on_forwarded(call, request)
-
-    def on_replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None:
-        self._replacements.on_request(call, request)
-
-    def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
-        return self._divergence.state_hashes(first, last)
-
-    def ballot(self, caller: int, request: peer_pb2.BallotRequest) -> peer_pb2.Ballot:
-        return self._content_checks.on_poll(caller, request)
-
-    def hash_content(self, request: peer_pb2.HashContentRequest) -> None:
-        self._content_checks.on_request(request)
-
-    def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
-        self._divergence.on_report(reporter, request)

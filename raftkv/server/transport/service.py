@@ -1,7 +1,7 @@
 """The gRPC service on the peer URLs.
 
-It checks the identity of every caller (`callers`), and passes messages and requests to the inbox. A malformed message
-closes its stream and changes nothing.
+It checks the identity of every caller (`callers`), and passes on messages and requests. A malformed message closes
+its stream and changes nothing.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar, cast
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY, BadMessage, MessageType
@@ -75,31 +75,30 @@ class Host(Protocol):
 
 
 class Inbox(Protocol):
-    """Receives the messages and requests of accepted peers."""
+    """Receives the messages and probes of accepted peers."""
 
     def on_peer_message(self, message: Message) -> None:
         """Raises BadMessage if it contradicts itself."""
 
     def probed(self) -> peer_pb2.ProbeResponse: ...
 
-    def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
-        """Respond as leader. A failure carries the status for the client."""
 
-    def on_replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None: ...
+class Requests(NamedTuple):
+    """Handles their other calls."""
 
-    def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse: ...
-
-    def ballot(self, caller: int, request: peer_pb2.BallotRequest) -> peer_pb2.Ballot: ...
-
-    def hash_content(self, request: peer_pb2.HashContentRequest) -> None: ...
-
-    def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None: ...
+    forward: Callable[[Call, peer_pb2.ForwardRequest], None]
+    replace: Callable[[Call, peer_pb2.ReplaceRequest], None]
+    state_hashes: Callable[[int, int], peer_pb2.StateHashesResponse]
+    ballot: Callable[[int, peer_pb2.BallotRequest], peer_pb2.Ballot]
+    hash_content: Callable[[peer_pb2.HashContentRequest], None]
+    diverged: Callable[[int, peer_pb2.DivergedRequest], None]
 
 
 class PeerService:
-    def __init__(self, host: Host, inbox: Inbox, snapshots: SnapshotServer) -> None:
+    def __init__(self, host: Host, inbox: Inbox, requests: Requests, snapshots: SnapshotServer) -> None:
         self._host = host
         self._inbox = inbox
+        self._requests = requests
         self._snapshots = snapshots
         self._streams: dict[MessageReceiver, None] = {}
         self.disconnected: Final[Hook[[int]]] = Hook()
@@ -125,7 +124,7 @@ class PeerService:
             .unary("Members", self._members)
             .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe, needs_id=False))
             .unary("Replace", self._checked(peer_pb2.ReplaceRequest.FromString, self._replace, needs_id=False))
-            .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
+            .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._requests.forward))
             .unary(
                 "OpenCopy",
                 self._checked(open_copy, lambda call, request: snapshots.open(call, caller_of(call), request)),
@@ -298,22 +297,22 @@ class PeerService:
     def _replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None:
         """Only the process that was just reached at the lost member's URLs may take its place."""
         if caller_of(call) == NOBODY and sorted(protocol.caller_urls(call)) == sorted(request.lost.peerURLs):
-            self._inbox.on_replace(call, request)
+            self._requests.replace(call, request)
         else:
             call.fail(Code.FAILED_PRECONDITION, f"{protocol.TEXT_UNPROVEN}: it does not have the lost member's URLs")
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
-        call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())
+        call.reply(self._requests.state_hashes(request.first, request.last).SerializeToString())
 
     def _ballot(self, call: Call, request: peer_pb2.BallotRequest) -> None:
-        call.reply(self._inbox.ballot(caller_of(call), request).SerializeToString())
+        call.reply(self._requests.ballot(caller_of(call), request).SerializeToString())
 
     def _hash_content(self, call: Call, request: peer_pb2.HashContentRequest) -> None:
-        self._inbox.hash_content(request)
+        self._requests.hash_content(request)
         call.reply(peer_pb2.HashContentResponse().SerializeToString())
 
     def _diverged(self, call: Call, request: peer_pb2.DivergedRequest) -> None:
-        self._inbox.on_diverged(caller_of(call), request)
+        self._requests.diverged(caller_of(call), request)
         call.reply(peer_pb2.DivergedResponse().SerializeToString())
 
 

@@ -13,6 +13,7 @@ from raftkv.server.transport import Callers, Identity, PeerService
 from raftkv.server.transport.callers import digest_of
 from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.server.transport.protocol import HANDSHAKE, key_for
+from raftkv.server.transport.service import Requests
 from raftkv.state.membership import Member
 from raftkv.version import RAFTKV_VERSION
 
@@ -65,12 +66,17 @@ def no_inspection(call: Any, _request: peer_pb2.InspectRequest) -> None:
 
 
 def peer_service(host: Any, snapshots: Any) -> PeerService:
-    """`host` is the inbox, too."""
-    return PeerService(host, host, snapshots)
+    """`host` is the inbox, too. It handles the requests that a test sends, with the methods that it has by then."""
+
+    def method(name: str) -> Any:
+        return lambda *arguments: getattr(host, name)(*arguments)
+
+    names = ("on_forwarded", "on_replace", "state_hashes", "ballot", "hash_content", "on_diverged")
+    return PeerService(host, host, Requests(*map(method, names)), snapshots)
 
 
 class FakeHost:
-    """The `Host` and `Inbox` of the peer service. Messages with BAD_TERM are rejected as invalid."""
+    """The `Host`, `Inbox` and `Requests` of the peer service. Messages with BAD_TERM are rejected as invalid."""
 
     BAD_TERM = 666
 

@@ -334,7 +334,7 @@ def diverged(member_id: int) -> peer_pb2.DivergedRequest:
 
 async def test_peer_reporting_its_own_divergence_raises_alarm(harness: Harness) -> None:
     """AL-11."""
-    harness.inbox.on_diverged(harness.peer, diverged(harness.peer))
+    harness.node.divergence.on_report(harness.peer, diverged(harness.peer))
     [(kind, message)] = harness.proposed()
     alarm = rpc_pb2.AlarmRequest.FromString(message)
     assert (kind, alarm.action, alarm.memberID, alarm.alarm) == (
@@ -348,7 +348,7 @@ async def test_peer_reporting_its_own_divergence_raises_alarm(harness: Harness) 
 async def test_alarm_is_retried_if_proposal_is_lost(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     """AL-11. The diverged member may be the leader, and stop with the request in its log."""
     monkeypatch.setattr(divergence, "ALARM_RETRY_S", 0.0)
-    harness.inbox.on_diverged(harness.peer, diverged(harness.peer))
+    harness.node.divergence.on_report(harness.peer, diverged(harness.peer))
     first = harness.proposed()
     assert len(first) == 1
     harness.node.proposals.fail_in_flight(TimedOutByLeaderFailure())
@@ -364,9 +364,9 @@ async def test_only_accused_member_investigates_a_report(harness: Harness) -> No
     investigations: list[tuple[int, divergence.Subject]] = []
     node: Any = harness.node
     node.divergence.investigate = lambda *about: investigations.append(about)
-    harness.inbox.on_diverged(harness.other, diverged(harness.peer))
+    harness.node.divergence.on_report(harness.other, diverged(harness.peer))
     assert (harness.proposed(), investigations) == ([], [])
-    harness.inbox.on_diverged(harness.other, diverged(harness.node.member_id))
+    harness.node.divergence.on_report(harness.other, diverged(harness.node.member_id))
     assert (harness.proposed(), investigations) == ([], [(harness.other, (peer_pb2.BallotRequest.STATE, 3))])
 
 
@@ -415,6 +415,6 @@ async def test_known_members_tell_a_member_without_data_that_it_had_some(harness
 
 async def test_state_hashes_are_served(harness: Harness) -> None:
     harness.node.applier.hashes.note(2, 77)
-    logged = harness.inbox.state_hashes(0, 9)
+    logged = harness.node.divergence.state_hashes(0, 9)
     assert (logged.first, list(logged.hashes)[-1]) == (1, 77)
-    assert list(harness.inbox.state_hashes(50, 60).hashes) == []
+    assert list(harness.node.divergence.state_hashes(50, 60).hashes) == []

@@ -293,8 +293,8 @@ async def test_initial_check_skips_peers_without_a_hash(make_cluster: MakeCluste
     member = (await cluster.followers())[0]
     await member.stop()
     for each in cluster.running:
-        checks: Any = each.node.content_checks
-        checks.on_request = lambda _request: None
+        service = each.node.peer_service
+        service._requests = service._requests._replace(hash_content=lambda _request: None)
     await cluster.restart(member, INITIAL)
     assert member.node.content_checks.checked == 0
 
