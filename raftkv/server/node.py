@@ -80,10 +80,9 @@ from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
 from raftkv.server.maintenance.store_checkpoints import Checkpoints
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
-from raftkv.server.repair.conflict import record_conflict
+from raftkv.server.repair.conflict import record_conflict, record_split
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import IdentityKeeper
-from raftkv.server.repair.split import record_split
 from raftkv.server.root_login import RootLogin
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests

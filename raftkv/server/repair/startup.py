@@ -26,7 +26,7 @@ from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running, reject_older_peers
 from raftkv.server.conditions import Condition, Conditions
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
-from raftkv.server.repair.conflict import clear_conflict, reject_conflict
+from raftkv.server.repair.conflict import clear_conflict, reject_conflict, reject_split
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import (
     directory_flags,
@@ -40,7 +40,6 @@ from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
 from raftkv.server.repair.rebuild import is_wal_lost, open_rebuild
 from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.salvage_decision import Decision
-from raftkv.server.repair.split import reject_split
 from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import Identity
