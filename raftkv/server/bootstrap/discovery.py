@@ -24,7 +24,6 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.srv_records import members_by_srv
-from raftkv.server.security.login import AUTH_IS_OFF, log_in
 from raftkv.server.security.tls import to_discovery
 from raftkv.state.membership import member_id
 from raftkv.system.systemd import READY, notify
@@ -46,6 +45,7 @@ MAX_MEMBERS: Final = 1000
 
 _RANGE: Final = b"/etcdserverpb.KV/Range"
 _PUT: Final = b"/etcdserverpb.KV/Put"
+_AUTHENTICATE: Final = b"/etcdserverpb.Auth/Authenticate"
 _PERMANENT: Final = frozenset(
     {
         Code.INVALID_ARGUMENT,
@@ -56,6 +56,7 @@ _PERMANENT: Final = frozenset(
     }
 )
 """Errors that are not worth retrying."""
+_AUTH_IS_OFF: Final = "etcdserver: authentication is not enabled"
 _AUTH_HAS_CHANGED: Final = "etcdserver: revision of auth store is old"
 
 Members = Mapping[str, tuple[Url, ...]]
@@ -247,10 +248,14 @@ class _EtcdClient:
     async def _call_endpoint(self, channel: Channel, path: bytes, request: Message, kind: type[_Response]) -> _Response:
         settings = self._settings
         if settings.user and not self._token:
+            login = rpc_pb2.AuthenticateRequest(name=settings.user, password=settings.password)
             try:
-                self._token = await log_in(channel, settings.user, settings.password, settings.request_timeout_s)
+                response = await channel.unary_future(
+                    _AUTHENTICATE, login.SerializeToString(), settings.request_timeout_s
+                )
+                self._token = rpc_pb2.AuthenticateResponse.FromString(response).token
             except RpcError as failure:
-                if failure.text != AUTH_IS_OFF:
+                if failure.text != _AUTH_IS_OFF:
                     raise
         metadata = (("token", self._token),) if self._token else ()
         call = channel.unary_future(path, request.SerializeToString(), settings.request_timeout_s, metadata)
