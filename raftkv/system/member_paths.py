@@ -35,7 +35,7 @@ class MemberPaths:
         self.diverged = member / "diverged"
         self.conflict = member / "conflict"
         self.split = member / "split"
-        """Another cluster has the same id: see `server/repair/split.py`."""
+        """Another cluster has the same id: see `server/repair/conflict.py`."""
         self.apart = member / "apart"
         """It was restored without members that its settings name: see `server/cluster/named_members.py`."""
         self.replacing = member / "replacing"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from raftkv.server.repair.kept_files import KEPT_NAME
-from raftkv.server.repair.rebuild import Progress, Rebuilt, open_rebuild
+from raftkv.server.repair.rebuild import Rebuilt, open_rebuild
 from raftkv.system.member_paths import MemberPaths
 from raftkv.tools.snapshot.ownership import keeping_owner
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport.snapshot_fetch import Progress
 
 __all__ = ["Rebuilt", "rebuild"]
 
