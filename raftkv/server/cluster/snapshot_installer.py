@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.observability.metrics import new_histogram
+from raftkv.observability.progress_log import ProgressLog
 from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
 from raftkv.rpc.codes import RpcError
@@ -39,8 +40,6 @@ _log = logging.getLogger(__name__)
 DRAIN_READS_S: Final = 1.0
 """How long the swap waits for long reads before it rejects new ones."""
 RETRY_S: Final = 0.01
-PROGRESS_S: Final = 5.0
-"""How often the progress of a transfer is logged."""
 NO_SPACE_S: Final = 5.0
 """How long to wait between attempts on a full disk: each costs the leader work."""
 OPEN_S: Final = 30.0
@@ -171,7 +170,7 @@ class Installer:
         loop = asyncio.get_running_loop()
         receiving: list[ReceivedSnapshot] = []
         cancelled = threading.Event()
-        started_s = logged_s = loop.time()
+        started_s = loop.time()
         transfers = self.transfers.of(message.sender)
         transfers.in_flight += 1
 
@@ -186,13 +185,6 @@ class Installer:
             self._full_at = None
             return received
 
-        def progress(done_bytes: int, size_bytes: int) -> None:
-            nonlocal logged_s
-            if loop.time() - logged_s >= PROGRESS_S:
-                logged_s = loop.time()
-                percent = 100 * done_bytes // size_bytes
-                _log.info("snapshot transfer in progress", extra={"kv": {"percent": percent, "bytes": done_bytes}})
-
         try:
             info = await fetch_snapshot(
                 self._identity,
@@ -200,7 +192,7 @@ class Installer:
                 url,
                 message.snapshot.index,
                 begin,
-                progress,
+                ProgressLog(_log, "snapshot transfer in progress"),
                 self._tls,
                 retry_for_s=OPEN_S,
             )

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
+from raftkv.observability.progress_log import ProgressLog
 from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot, convert_store
@@ -69,7 +70,6 @@ MAX_REPAIRS_PER_START: Final = 3
 """If the files are corrupt again and again before the member has even started, the disk is broken."""
 RETRY_S: Final = (0.1, 5.0)
 """The first and the longest wait after all peers were tried."""
-PROGRESS_S: Final = 5.0
 _FREE_SPACE: Final = "Free disk space for a second copy of the store and start it again, or salvage it to another disk"
 
 
@@ -386,17 +386,13 @@ class Startup:
         return {url: ids.get(url, NOBODY) for url in sorted(applied, key=lambda url: -applied[url])}
 
     def _progress(self, activity: str) -> Callable[[int, int], None]:
-        loop = asyncio.get_running_loop()
-        logged_s = loop.time()
+        log_progress = ProgressLog(_log, "repair in progress")
 
         def progress(done_bytes: int, size_bytes: int) -> None:
-            nonlocal logged_s
             percent = 100 * done_bytes // size_bytes
             step = f"fetched {percent}% of a snapshot" if done_bytes < size_bytes else "verifying a snapshot"
             self.activity = f"{activity}: {step}"
-            if loop.time() - logged_s >= PROGRESS_S:
-                logged_s = loop.time()
-                _log.info("repair in progress", extra={"kv": {"percent": percent, "bytes": done_bytes}})
+            log_progress(done_bytes, size_bytes)
 
         return progress
 
