@@ -336,7 +336,6 @@ class BusyStore:
 
     def __init__(self, store: Any) -> None:
         self.store = store
-        self.version = store.version
         self.is_partially_applied = False
         self.rejections = 0
 
