@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.raft import NOBODY
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from raftkv.config.model import Config
     from raftkv.server.consensus.raft_node import RaftNode
 
 FIRST_LINK_S: Final = 5.0
