@@ -23,7 +23,6 @@ import uvloop
 from raftkv.api import errors, listeners
 from raftkv.api.client_ports import ClientPorts
 from raftkv.api.gateway.gateway import Gateway
-from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.http.metrics_page import MetricsPage
 from raftkv.api.http.router import Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
@@ -139,7 +138,8 @@ async def _run(config: Config) -> int:
 
     async def open_clients(routes: Routes) -> None:
         warn_at_start(config)
-        await client_ports.serve(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
+        gateway = Gateway(node, routes, server.stats) if node.config.enable_grpc_gateway else None
+        await client_ports.serve(routes, partial(pages.handle, gateway=gateway))
         # Objects created during startup live until exit, so the garbage collector can skip them.
         gc.collect()
         gc.freeze()
@@ -259,15 +259,6 @@ def new_node(config: Config, booted: Booted, signed_tokens: JwtTokens | None, to
         if (found := as_corrupt(failure)) is not None:
             _restart_to_repair(config, found, has_peers=len(tuple(booted.members)) > 1)
         raise
-
-
-def _gateway(node: Node, routes: Routes, server: listeners.Serving) -> Gateway | None:
-    config = node.config
-    if not config.enable_grpc_gateway:
-        return None
-    parser = RequestParser(node.scheduler, node.auth, node.authenticator, config.max_recv_bytes)
-    by_certificate = config.client_tls.client_cert_auth
-    return Gateway(routes, server.stats, node.auth, node.scheduler, node.loop, parser, by_certificate=by_certificate)
 
 
 def _guard(config: Config) -> Config:

@@ -6,12 +6,16 @@ nothing of frames, sockets or either server's classes.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from raftkv.rpc.codes import Code
+from raftkv.rpc.stats import Stats
 from raftkv.scheduler import Flow
+
+_log = logging.getLogger(__name__)
 
 TEXT_DEADLINE: Final = "context deadline exceeded"
 TEXT_CANCELLED: Final = "context canceled"
@@ -185,6 +189,17 @@ class Method(NamedTuple):
 
     def status_for(self, error: Exception) -> tuple[Code, str] | None:
         return None if self.on_error is None else self.on_error(error)
+
+
+def fail_after_exception(call: Call, error: Exception, stats: Stats) -> None:
+    """A handler has raised `error`. That is usually a bug, but must not affect other calls."""
+    status = call.method.status_for(error)
+    if status is None:
+        stats.handler_errors += 1
+        fields = {"method": call.method.path, "peer": call.peer}
+        _log.error("request handler raised an exception", exc_info=error, extra={"kv": fields})
+        status = (Code.INTERNAL, "internal error")
+    call.fail(status[0], status[1])
 
 
 Routes = Mapping[bytes, Method]

@@ -18,7 +18,7 @@ from raftkv.api.gateway.byte_strings import NotTextError
 from raftkv.api.gateway.forms import CHUNK_BYTES, TEXT
 from raftkv.api.gateway.parsing import parse, parse_parts
 from raftkv.rpc.codes import Code
-from raftkv.rpc.service import TEXT_DEADLINE, MethodKind, Release, StreamReceiver, UnaryWaiter
+from raftkv.rpc.service import TEXT_DEADLINE, MethodKind, Release, StreamReceiver, UnaryWaiter, fail_after_exception
 from raftkv.scheduler import Signal
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from raftkv.api.gateway.paths import Binding
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Method
-    from raftkv.rpc.stats import MethodStats
+    from raftkv.rpc.stats import Stats
     from raftkv.scheduler import Flow, Job, Scheduler, Task
     from raftkv.steps import Steps
 
@@ -206,6 +206,7 @@ class GatewayCall:
         "_is_rejected",
         "_metadata",
         "_on_resumed",
+        "_port_stats",
         "_receiver",
         "_responder",
         "_response",
@@ -236,7 +237,7 @@ class GatewayCall:
         metadata: Mapping[str, str],
         binding: Binding,
         responder: Responder,
-        stats: MethodStats,
+        stats: Stats,
         scheduler: Scheduler,
     ) -> None:
         self.method = method
@@ -264,14 +265,15 @@ class GatewayCall:
         """A response on the stream cannot be written as text. The call is about to fail."""
         self._response: Any = binding.response
         self._responder = responder
-        self._stats = stats
+        self._port_stats = stats
+        self._stats = stats.of_method(binding.path)
         self._scheduler = scheduler
         self._receiver: StreamReceiver | None = None
         self._task: Task | None = None
         """Converts a long response. Cancelled when the call completes."""
         self._writable = Signal()
         self._timer: asyncio.TimerHandle | None = None
-        stats.started += 1
+        self._stats.started += 1
         exchange.on_closed = self._on_disconnect
         exchange.on_writable = self.on_writable
 
@@ -373,13 +375,7 @@ class GatewayCall:
         try:
             function(*args)
         except Exception as error:
-            if (status := self.method.status_for(error)) is not None:
-                self.fail(*status)
-                return
-            _log.exception(
-                "request handler raised an exception", extra={"kv": {"method": self.method.path, "peer": self.peer}}
-            )
-            self.fail(Code.INTERNAL, "internal error")
+            fail_after_exception(self, error, self._port_stats)
 
     # --- short responses, and the messages of a stream
 
@@ -462,6 +458,7 @@ class GatewayCall:
         """Why a response cannot be written as JSON."""
         if isinstance(error, NotTextError):
             return Code.FAILED_PRECONDITION, str(error)
+        self._port_stats.handler_errors += 1
         _log.error("failed to encode response as JSON", exc_info=error, extra={"kv": {"method": self.method.path}})
         return Code.INTERNAL, "internal error"
 

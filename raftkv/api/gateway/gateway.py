@@ -31,13 +31,10 @@ from raftkv.rpc.grpc.protocol import parse_timeout
 from raftkv.rpc.service import MethodKind, StreamHandler, UnaryHandler
 
 if TYPE_CHECKING:
-    import asyncio
-
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Routes
     from raftkv.rpc.stats import Stats
-    from raftkv.scheduler import Scheduler
-    from raftkv.state.auth import AuthStore
+    from raftkv.server import Node
 
 PREFIXES: Final = ("/v3/", "/v3beta/")
 _OLD_PREFIX: Final = "/v3beta/"
@@ -51,26 +48,12 @@ _IGNORED_NAME: Final = (
 
 
 class Gateway:
-    def __init__(
-        self,
-        routes: Routes,
-        stats: Stats,
-        auth: AuthStore,
-        scheduler: Scheduler,
-        loop: asyncio.AbstractEventLoop,
-        parser: RequestParser,
-        *,
-        by_certificate: bool,
-    ) -> None:
-        """`stats`: shared with the gRPC methods. `by_certificate`: over gRPC, client
-        certificates name users."""
+    def __init__(self, node: Node, routes: Routes, stats: Stats) -> None:
+        """`stats`: shared with the gRPC methods."""
+        self._node = node
         self._routes = routes
         self._stats = stats
-        self._auth = auth
-        self._scheduler = scheduler
-        self._loop = loop
-        self.parser: Final = parser
-        self._by_certificate = by_certificate
+        self._parser = RequestParser(node, stats)
 
     def handle(self, exchange: HttpExchange, headers: Headers) -> None:
         """Serve a request whose path starts with one of PREFIXES. `headers` are added to every response."""
@@ -78,7 +61,7 @@ class Gateway:
         if path.startswith(_OLD_PREFIX):  # used by older clients
             path = "/v3/" + path[len(_OLD_PREFIX) :]
         # The gateway does not identify users by certificate. A client that relies on that gets an explicit error.
-        if exchange.tls_common_name and self._by_certificate and self._auth.enabled:
+        if exchange.tls_common_name and self._node.config.client_tls.client_cert_auth and self._node.auth.enabled:
             exchange.respond(HTTPStatus.BAD_REQUEST, [_TEXT, *headers], _IGNORED_NAME)
             return
         binding = BINDINGS.get(path)
@@ -94,7 +77,7 @@ class Gateway:
                 respond_error(exchange, headers, Code.UNIMPLEMENTED, "Method Not Allowed")
             else:
                 reading = self._read_body(exchange, binding, headers)
-                self.parser.start(exchange, reading, partial(respond_error, exchange, headers))
+                self._parser.start(exchange, reading, partial(respond_error, exchange, headers))
         except RpcError as rejection:
             respond_error(exchange, headers, rejection.code, rejection.text)
 
@@ -103,15 +86,15 @@ class Gateway:
     def _read_body(self, exchange: HttpExchange, binding: Binding, headers: Headers) -> Reading[None]:
         """A stream's requests are all in the body. If the first one is invalid, the stream is not opened."""
         metadata = metadata_of(exchange)
-        yield from self.parser.check_credentials(exchange, metadata, len(exchange.body))
+        yield from self._parser.check_credentials(exchange, metadata, len(exchange.body))
         text = decode_text(exchange.body)
-        first = yield from self.parser.read(exchange, binding, text, 0)
+        first = yield from self._parser.read(exchange, binding, text, 0)
         if self._routes[binding.path].kind is MethodKind.UNARY:
-            self.call_unary(exchange, binding, metadata, first, UnaryResponder(exchange, headers))
+            self._call_unary(exchange, binding, metadata, first, UnaryResponder(exchange, headers))
         else:
-            self.open_stream(exchange, binding, metadata, LinesResponder(exchange, headers)).take_body(text, first)
+            self._open_stream(exchange, binding, metadata, LinesResponder(exchange, headers)).take_body(text, first)
 
-    def call_unary(
+    def _call_unary(
         self,
         exchange: HttpExchange,
         binding: Binding,
@@ -124,12 +107,12 @@ class Gateway:
         call = self._open(exchange, binding, metadata, responder)
         call.guard(cast(UnaryHandler, call.method.handler), call, b"" if first is None else first[0])
 
-    def open_stream(
+    def _open_stream(
         self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], responder: Responder
     ) -> Feed:
         """Raises RpcError."""
         call = self._open(exchange, binding, metadata, responder)
-        feed = Feed(self.parser, exchange, binding, metadata, call)
+        feed = Feed(self._parser, exchange, binding, metadata, call)
         call.guard(feed.attach, cast(StreamHandler, call.method.handler))
         return feed
 
@@ -143,10 +126,9 @@ class Gateway:
             raise RpcError(*rejection)
         timeout = exchange.header("grpc-timeout")
         timeout_s = 0.0 if timeout is None else _timeout_s(timeout)
-        stats = self._stats.of_method(binding.path)
-        call = GatewayCall(exchange, method, metadata, binding, responder, stats, self._scheduler)
+        call = GatewayCall(exchange, method, metadata, binding, responder, self._stats, self._node.scheduler)
         if timeout_s:  # as in etcd's gateway, zero means no deadline
-            call.expire_in(self._loop, timeout_s)
+            call.expire_in(self._node.loop, timeout_s)
         return call
 
     # --- WebSockets ---------------------------------------------------------------------------------------------------
@@ -160,52 +142,31 @@ class Gateway:
         offered = [each.strip() for each in (exchange.header("sec-websocket-protocol") or "").split(",")]
         if len(offered) == 2 and offered[0].lower() == "bearer":
             metadata["authorization"] = f"Bearer {offered[1]}"
-        session = _SocketSession(self, exchange, binding, metadata, self._routes[binding.path].kind)
-        exchange.open_socket(offered[0] or None, session.take)
-        session.start()
+        is_stream = self._routes[binding.path].kind is not MethodKind.UNARY
+        responder = WebSocketResponder(exchange, is_stream)
+        feed: Feed | None = None
+        awaits_request = not is_stream
 
+        def take(text: str) -> None:
+            """For a unary method, the first message is the request."""
+            nonlocal awaits_request
+            if feed is not None:
+                feed.take(text)
+            elif awaits_request:
+                awaits_request = False
+                self._parser.start(exchange, read_request(text), responder.fail)
 
-class _SocketSession:
-    """A call over a WebSocket. For a unary method, the first message is the request."""
+        def read_request(text: str) -> Reading[None]:
+            yield from self._parser.check_credentials(exchange, metadata, len(text))
+            first = yield from self._parser.read(exchange, binding, text, 0)
+            self._call_unary(exchange, binding, metadata, first, responder)
 
-    __slots__ = ("_binding", "_exchange", "_feed", "_gateway", "_is_stream", "_metadata", "_responder", "_taken")
-
-    def __init__(
-        self,
-        gateway: Gateway,
-        exchange: HttpExchange,
-        binding: Binding,
-        metadata: Mapping[str, str],
-        kind: MethodKind,
-    ) -> None:
-        self._gateway = gateway
-        self._exchange = exchange
-        self._binding = binding
-        self._metadata = metadata
-        self._is_stream = kind is not MethodKind.UNARY
-        self._responder = WebSocketResponder(exchange, self._is_stream)
-        self._feed: Feed | None = None
-        self._taken = False
-
-    def start(self) -> None:
-        if self._is_stream:
+        exchange.open_socket(offered[0] or None, take)
+        if is_stream:
             try:
-                self._feed = self._gateway.open_stream(self._exchange, self._binding, self._metadata, self._responder)
+                feed = self._open_stream(exchange, binding, metadata, responder)
             except RpcError as rejection:
-                self._responder.fail(rejection.code, rejection.text)
-
-    def take(self, text: str) -> None:
-        if self._feed is not None:
-            self._feed.take(text)
-        elif not self._is_stream and not self._taken:
-            self._taken = True
-            self._gateway.parser.start(self._exchange, self._call(text), self._responder.fail)
-
-    def _call(self, text: str) -> Reading[None]:
-        gateway, exchange = self._gateway, self._exchange
-        yield from gateway.parser.check_credentials(exchange, self._metadata, len(text))
-        first = yield from gateway.parser.read(exchange, self._binding, text, 0)
-        gateway.call_unary(exchange, self._binding, self._metadata, first, self._responder)
+                responder.fail(rejection.code, rejection.text)
 
 
 # --- the query --------------------------------------------------------------------------------------------------------

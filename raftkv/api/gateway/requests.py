@@ -29,9 +29,10 @@ if TYPE_CHECKING:
     from raftkv.api.gateway.values import Work
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import StreamHandler, StreamReceiver
-    from raftkv.scheduler import Job, Scheduler
-    from raftkv.server.security.authenticator import Authenticator
-    from raftkv.state.auth import AuthStore, Identity
+    from raftkv.rpc.stats import Stats
+    from raftkv.scheduler import Job
+    from raftkv.server import Node
+    from raftkv.state.auth import Identity
 
 _log = logging.getLogger(__name__)
 
@@ -60,35 +61,29 @@ Reading: TypeAlias = Generator[int | Signal, None, T]
 
 
 class RequestParser:
-    def __init__(
-        self,
-        scheduler: Scheduler,
-        auth: AuthStore,
-        authenticator: Authenticator,
-        max_message_bytes: int,
-    ) -> None:
-        self._scheduler = scheduler
-        self._auth = auth
-        self._authenticator = authenticator
-        self._max_message_bytes = max_message_bytes
-        self._max_values = max(max_message_bytes // MESSAGE_BYTES_PER_VALUE, MIN_MAX_VALUES)
+    def __init__(self, node: Node, stats: Stats) -> None:
+        self._node = node
+        self._stats = stats
+        self._max_message_bytes = node.config.max_recv_bytes
+        self._max_values = max(self._max_message_bytes // MESSAGE_BYTES_PER_VALUE, MIN_MAX_VALUES)
         self._long_requests = FairQueue(LONG_REQUESTS, MAX_WAITING_REQUESTS, slots_per_flow=1)
 
     def start(self, exchange: HttpExchange, reading: Reading[None], fail: Callable[[Code, str], None]) -> None:
         """Run the first step now, and the others for as long as the client is connected."""
-        self._scheduler.start(_in_steps(exchange, reading, fail), exchange.flow)
+        self._node.scheduler.start(_in_steps(exchange, reading, fail, self._stats), exchange.flow)
 
     def check_credentials(self, exchange: HttpExchange, metadata: Mapping[str, str], size: int) -> Reading[None]:
         """For a text of this size, before it is parsed. The handler checks permissions later."""
-        if size <= MAX_ANONYMOUS_CHARS or not self._auth.enabled:
+        if size <= MAX_ANONYMOUS_CHARS or not self._node.auth.enabled:
             return
         found: Identity | Exception = NO_IDENTITY
         if (token := token_in(metadata.get)) is not None:
-            _, found = yield from called_back(lambda then: self._authenticator.identify(token, then, None, exchange))
+            identify = self._node.authenticator.identify
+            _, found = yield from called_back(lambda then: identify(token, then, None, exchange))
         if isinstance(found, Exception):
             raise RpcError(*status_of(found))
         try:
-            self._auth.check_authenticated(found)
+            self._node.auth.check_authenticated(found)
         except AuthError as rejection:
             raise RpcError(*status_of(rejection)) from None
 
@@ -123,7 +118,7 @@ class RequestParser:
         return encoded, found[1]
 
 
-def _in_steps(exchange: HttpExchange, reading: Reading[None], fail: Callable[[Code, str], None]) -> Job:
+def _in_steps(exchange: HttpExchange, reading: Reading[None], fail: Callable[[Code, str], None], stats: Stats) -> Job:
     cost = 0
     try:
         with closing(reading):
@@ -142,6 +137,7 @@ def _in_steps(exchange: HttpExchange, reading: Reading[None], fail: Callable[[Co
     except RpcError as rejection:
         fail(rejection.code, rejection.text)
     except Exception:  # a bug here must not stop the member, as an exception in a job would
+        stats.handler_errors += 1
         _log.exception("failed to read JSON request", extra={"kv": {"peer": exchange.peer}})
         fail(Code.INTERNAL, "internal error")
 

@@ -7,7 +7,6 @@ response, the call is the only object allocated.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterator
 from struct import Struct
 from time import perf_counter
@@ -37,10 +36,9 @@ from raftkv.rpc.service import (
     StreamReceiver,
     UnaryHandler,
     UnaryWaiter,
+    fail_after_exception,
 )
 from raftkv.scheduler import Flow
-
-logger = logging.getLogger(__name__)
 
 # One unary reply: HEADERS with a constant block, the head of DATA and the message's prefix; then the message; then
 # HEADERS with constant trailers. Each word is `length << 8 | type`.
@@ -460,21 +458,11 @@ class ServerCall(ServerStream):
             return
         try:
             receiver.on_closed()
-        except Exception:
-            self._log_handler_error()
+        except Exception as error:
+            self._on_handler_error(error)
 
     def _on_handler_error(self, error: Exception) -> None:
-        """A handler raised an exception. That is usually a bug, but must not affect other calls on the connection."""
-        status = self.method.status_for(error)
-        if status is None:
-            self._log_handler_error()
-            status = (Code.INTERNAL, "internal error")
-        self.fail(status[0], status[1])
-
-    def _log_handler_error(self) -> None:
-        self.connection.stats.handler_errors += 1
-        fields = {"method": self.method.path, "peer": self.peer}
-        logger.exception("request handler raised an exception", extra={"kv": fields})
+        fail_after_exception(self, error, self.connection.stats)
 
 
 class TimedServerCall(ServerCall):

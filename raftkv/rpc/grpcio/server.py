@@ -7,7 +7,6 @@ imported when a server is created.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -25,6 +24,7 @@ from raftkv.rpc.service import (
     StreamReceiver,
     UnaryHandler,
     UnaryWaiter,
+    fail_after_exception,
     unimplemented_text,
 )
 from raftkv.rpc.stats import Stats
@@ -32,8 +32,6 @@ from raftkv.rpc.stats import Stats
 if TYPE_CHECKING:
     from raftkv.rpc.grpcio.tls import GrpcioTls
     from raftkv.rpc.tls.contexts import Tls
-
-logger = logging.getLogger(__name__)
 
 
 MAX_PENDING_REQUESTS: Final = 50_000
@@ -330,12 +328,7 @@ class _GrpcioCall:
         try:
             return function(*args)
         except Exception as error:
-            if (status := self.method.status_for(error)) is not None:
-                self.fail(*status)
-                return None
-            self._server.stats.handler_errors += 1
-            logger.exception("request handler raised an exception", extra={"kv": {"method": self.method.path}})
-            self.fail(Code.INTERNAL, "internal error")
+            fail_after_exception(self, error, self._server.stats)
             return None
 
     def set_receiver(self, receiver: StreamReceiver | None) -> None:

@@ -10,7 +10,6 @@ from typing import Any
 
 from raftkv.api.admission import check_client_version
 from raftkv.api.gateway.gateway import Gateway
-from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.gateway.values import Work
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.http_exchange import HttpExchange
@@ -98,8 +97,11 @@ class Harness:
         checked = {path: method._replace(admit=check_client_version) for path, method in routes.items()}
         self.auth: Any = SimpleNamespace(enabled=False)
         self.authenticator: Any = SimpleNamespace()
-        parser = RequestParser(self.scheduler, self.auth, self.authenticator, 1000)
-        self.gateway = Gateway(checked, self.stats, self.auth, self.scheduler, self.loop, parser, by_certificate=False)
+        config = SimpleNamespace(max_recv_bytes=1000, client_tls=SimpleNamespace(client_cert_auth=False))
+        self.node: Any = SimpleNamespace(
+            config=config, scheduler=self.scheduler, loop=self.loop, auth=self.auth, authenticator=self.authenticator
+        )
+        self.gateway = Gateway(self.node, checked, self.stats)
 
     def _raise(self, _call: Call, _message: bytes) -> None:
         raise ValueError("on purpose")

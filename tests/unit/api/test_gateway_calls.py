@@ -81,6 +81,15 @@ def test_every_code_has_its_status() -> None:
 def test_a_handler_that_raises(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     assert harness.request("/v3/kv/range").response() == (500, {"code": 13, "message": "internal error"})
     assert "request handler raised an exception" in caplog.text
+    assert harness.stats.handler_errors == 1
+
+
+def test_bugs_in_the_conversion_count_as_handler_errors(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    request, call = harness.put()
+    call.reply(b"\xff")  # not a message
+    assert (request.response()[0], harness.stats.handler_errors) == (500, 1)
+    monkeypatch.setattr("raftkv.api.gateway.requests.next_value", None)
+    assert (harness.request("/v3/kv/put", "{}").response()[0], harness.stats.handler_errors) == (500, 2)
 
 
 def test_disconnect_cancels_the_call(harness: Harness) -> None:
@@ -177,7 +186,7 @@ def test_gateway_calls_are_marked_in_metadata(harness: Harness) -> None:
 @pytest.mark.parametrize(("verified", "auth"), [(True, True), (True, False), (False, True)])
 def test_client_relying_on_its_certificate_gets_an_explanation(harness: Harness, verified: bool, auth: bool) -> None:
     """AU-62: if both are on."""
-    harness.gateway._by_certificate, harness.auth.enabled = verified, auth
+    harness.node.config.client_tls.client_cert_auth, harness.auth.enabled = verified, auth
     request = harness.request("/v3/kv/put", f'{{"key":"{FOO}"}}')
     if verified and auth:
         [(status, headers, body)] = request.responses

@@ -63,8 +63,7 @@ class Harness:
         self.exchange = HttpExchange("POST", "/v3/kv/range", [], b"", "peer", None, self.respond, self.outlet)
         method = Method("/etcdserverpb.KV/Range", MethodKind.UNARY, lambda _call, _message: None)
         response = UnaryResponder(self.exchange, [])
-        stats = Stats().of_method(b"/etcdserverpb.KV/Range", None)
-        self.call = GatewayCall(self.exchange, method, {}, binding, response, stats, self.scheduler)
+        self.call = GatewayCall(self.exchange, method, {}, binding, response, Stats(), self.scheduler)
         self.responded: list[int] = []
         self.released_bytes = 0
 
