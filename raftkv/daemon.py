@@ -23,8 +23,9 @@ import uvloop
 from raftkv.api import errors, listeners
 from raftkv.api.client_ports import ClientPorts
 from raftkv.api.gateway.gateway import Gateway
+from raftkv.api.http.health import HealthPages
 from raftkv.api.http.metrics_page import MetricsPage
-from raftkv.api.http.router import Pages, health_pages
+from raftkv.api.http.router import Pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.api.starting import Starting
@@ -124,7 +125,7 @@ async def _run(config: Config) -> int:
     server.entrance.needs_login = lambda: node.auth.enabled
     for sender in senders:
         node.on_tick(sender.on_tick)
-    health, registry = health_pages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
+    health, registry = HealthPages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
     metrics = MetricsPage(node, server, health, registry, recorder)
     pages = Pages(node, server.entrance.guard, {**health.pages(), MetricsPage.PATH: metrics.serve})
     services = Services(node, registry, metrics.excerpt, recorder, tracer)

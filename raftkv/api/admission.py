@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.errors import (
     DISK_STALLED,
@@ -32,7 +32,7 @@ from raftkv.state.auth import AuthError, AuthStore, Identity
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, Handler, Handlers, Member
+    from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.api.methods import Check
     from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.codes import Code
@@ -48,24 +48,17 @@ _ACCESS_CHECKS: Final[Mapping[Access, Callable[[AuthStore, Identity], None]]] = 
 class Admission:
     """Builds the routes that a member's servers dispatch to."""
 
-    def __init__(
-        self,
-        context: ApiContext,
-        member: Member,
-        max_txn_ops: int,
-        *services: Handlers,
-        limiter: RateLimiter | None = None,
-    ) -> None:
+    def __init__(self, context: ApiContext, *services: Handlers, limiter: RateLimiter | None = None) -> None:
         self._context = context
-        self._member = member
+        self._node = context.node
         self.why_closed = ""
         """If set, all calls but probes are rejected: see `Allowed.clients`."""
         self.stalled: tuple[OnStall, ...] = ()
         """The methods that are rejected now: see `Allowed.streams`."""
         self.report_if_corrupt: Callable[[Exception], bool] = _never
         """Gets what a handler raises: see `Lifecycle.report_if_corrupt`."""
-        self.streams: Final = OpenStreams(member)
-        self.rows: Final = method_rows(max_txn_ops)
+        self.streams: Final = OpenStreams(context.node)
+        self.rows: Final = method_rows(context.node.config.max_txn_ops)
         handlers = {name: handler for service in services for name, handler in service.items()}
         assert handlers.keys() <= self.rows.keys(), "every method has a row"
         self.for_inner_calls: Final[Routes] = self._routes(handlers, None)
@@ -79,7 +72,7 @@ class Admission:
     def routes(self) -> Routes:
         """The routes to serve. A learner's routes keep working after its promotion, because connections cache their
         lookups. A voter never becomes a learner."""
-        return self._for_learners if self._member.is_learner else self._for_voters
+        return self._for_learners if self._node.is_learner else self._for_voters
 
     def _routes(self, handlers: Handlers, limiter: RateLimiter | None) -> Routes:
         return {
@@ -115,7 +108,7 @@ class Admission:
     # --- unary calls --------------------------------------------------------------------------------------------------
 
     def _unary(self, row: MethodRow, handler: Handler) -> UnaryHandler:
-        member, context, auth, identify = self._member, self._context, self._context.auth, self._context.identify
+        node, context, auth, identify = self._node, self._context, self._context.auth, self._context.identify
         parse = row.request.FromString
         if row.check is not None and not row.handler_checks:
             handler = _checked(row.check, handler)
@@ -129,7 +122,7 @@ class Admission:
             if self.why_closed and not is_probe:
                 reject(call, not_executed(self.why_closed))
                 return
-            if not member.leader_id and needs_leader and wants_leader(call):
+            if not node.leader_id and needs_leader and wants_leader(call):
                 reject(call, NO_LEADER)
                 return
             if auth.enabled and needs_identity:
@@ -164,7 +157,7 @@ class Admission:
             if self.why_closed and not row.is_probe:
                 reject(call, not_executed(self.why_closed))
                 return RejectedStream()
-            if row.wants_leader and not self._member.leader_id and wants_leader(call):
+            if row.wants_leader and not self._node.leader_id and wants_leader(call):
                 reject(call, NO_LEADER)
                 return RejectedStream()
             if not opens_with_request:
@@ -208,29 +201,16 @@ class Admission:
     def _learner_admitted(self, row: MethodRow, method: Method) -> Method:
         if row.on_learner is OnLearner.SERVED:
             return method
-        if method.kind is not MethodKind.UNARY:
-            return method._replace(handler=self._learner_stream(cast("StreamHandler", method.handler)))
-        return method._replace(handler=self._learner_unary(row, cast("UnaryHandler", method.handler)))
-
-    def _learner_unary(self, row: MethodRow, admit: UnaryHandler) -> UnaryHandler:
+        admit: Any = method.handler
         serves_some = row.on_learner is OnLearner.IF_SERIALIZABLE
 
-        def admit_on_learner(call: Call, message: bytes) -> None:
-            if self._member.is_learner and not (serves_some and _is_serializable(message)):
-                reject(call, NOT_FOR_LEARNERS)
-            else:
-                admit(call, message)
-
-        return admit_on_learner
-
-    def _learner_stream(self, admit: StreamHandler) -> StreamHandler:
-        def admit_on_learner(call: Call) -> StreamReceiver:
-            if not self._member.is_learner:
-                return admit(call)
+        def admit_on_learner(call: Call, *message: bytes) -> Any:
+            if not self._node.is_learner or (serves_some and _is_serializable(message[0])):
+                return admit(call, *message)
             reject(call, NOT_FOR_LEARNERS)
-            return RejectedStream()
+            return RejectedStream()  # ignored for a unary call
 
-        return admit_on_learner
+        return method._replace(handler=admit_on_learner)
 
 
 def _never(_error: Exception) -> bool:

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 from raftkv.api import errors
 from raftkv.api.errors import reject, status_of
+from raftkv.api.identity import Identifier
 from raftkv.api.readers import IdentityCheck, Readers
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
 from raftkv.api.write_window import WriteWindows
+from raftkv.pb.responses import HeaderEncoder
 from raftkv.pb.splice import varint
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
@@ -22,19 +24,10 @@ from raftkv.state.apply.quota import needs_quota
 from raftkv.state.auth import NO_IDENTITY, ROOT, AuthError, Identity
 
 if TYPE_CHECKING:
-    from raftkv.api.identity import Identifier
-    from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, CallContext, StreamHandler
-    from raftkv.scheduler import Scheduler
+    from raftkv.server import Node
     from raftkv.server.callbacks import Finish, Read
-    from raftkv.server.maintenance.disk_space import DiskSpace
-    from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
-    from raftkv.server.maintenance.space_watch import SpaceWatch
-    from raftkv.state.apply import Applier
-    from raftkv.state.auth import AuthStore
-    from raftkv.state.lease import Lessor
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.server.maintenance.list_budget import BudgetShare
 
 Request = TypeVar("Request")
 """A protobuf message."""
@@ -56,17 +49,6 @@ _REQUEST_ID_BYTES: Final = 11
 """The part of that overhead which is a nested message. It also holds the user's name."""
 
 
-class Member(Protocol):
-    """This member's role in the cluster."""
-
-    @property
-    def leader_id(self) -> int:
-        """0 while no leader is known."""
-
-    @property
-    def is_learner(self) -> bool: ...
-
-
 class LinearizableCall(Protocol):
     def __call__(self, read: Read[OfCall], context: OfCall, /) -> None:
         """`RaftNode.linearizable`, with a context from which tracing can tell the call."""
@@ -77,60 +59,40 @@ class ApiContext:
         "_alarms",
         "_applier",
         "_backend",
-        "_budget",
-        "_disk",
         "_encoder",
         "_lessor",
-        "_linearizable",
         "_max_message_bytes",
-        "_member",
         "_propose",
-        "_space",
         "_store",
         "auth",
         "identify",
+        "linearizable",
+        "node",
         "readers",
         "registry",
         "traffic",
     )
 
-    def __init__(
-        self,
-        encoder: HeaderEncoder,
-        member: Member,
-        applier: Applier,
-        backend: Backend,
-        store: Store,
-        lessor: Lessor,
-        auth: AuthStore,
-        identifier: Identifier,
-        writes: WriteWindows,
-        linearizable: LinearizableCall,
-        space: SpaceWatch,
-        disk: DiskSpace,
-        budget: ListBudget,
-        registry: RegistryCounts,
-        max_request_bytes: int,
-        scheduler: Scheduler,
-    ) -> None:
+    def __init__(self, node: Node, registry: RegistryCounts, linearizable: LinearizableCall) -> None:
+        """`linearizable`: the node's, or one that traces the wait."""
+        config = node.config
+        identifier = Identifier(node.auth, node.authenticator, by_certificate=config.client_tls.client_cert_auth)
+        self.node: Final = node
         self.registry: Final = registry
+        self.linearizable: Final = linearizable
         self.traffic: Final = Traffic()
-        self.readers: Final = Readers(auth, identifier.user_of_certificate, scheduler)
-        self.auth = auth
+        self.readers: Final = Readers(node.auth, identifier.user_of_certificate, node.scheduler)
+        self.auth = node.auth
         self.identify = identifier.identify
-        self._encoder = encoder
-        self._member = member
-        self._applier = applier
-        self._alarms = applier.machines.alarms
-        self._backend = backend
-        self._store = store
-        self._lessor = lessor
-        self._propose = writes.propose
-        self._linearizable = linearizable
-        self._space = space
-        self._disk = disk
-        self._budget = budget
-        self._max_message_bytes = max_request_bytes - REQUEST_HEADER_BYTES
+        self._encoder = HeaderEncoder(node.cluster_id, node.member_id)
+        self._propose = WriteWindows(node.propose, config.max_waiting_requests, config.max_queue_bytes).propose
+        self._max_message_bytes = config.max_request_bytes - REQUEST_HEADER_BYTES
+        # `Node` is not compiled, so what most requests need is not looked up in it each time.
+        self._applier = node.applier
+        self._alarms = node.applier.machines.alarms
+        self._backend = node.backend
+        self._store = node.store
+        self._lessor = node.lessor
 
     # --- the response header ------------------------------------------------------------------------------------------
 
@@ -161,8 +123,8 @@ class ApiContext:
             kind, message = Kind.AS_USER, encode_as_user(identity, kind, message)
         if size > self._max_message_bytes:
             reject(call, errors.REQUEST_TOO_LARGE)
-        elif needs_space and self._member.leader_id:  # without a leader it waits in the queue, which is bounded
-            self._linearizable(
+        elif needs_space and self.node.leader_id:  # without a leader it waits in the queue, which is bounded
+            self.linearizable(
                 partial(self._propose_if_disarmed, kind, message, finish or self.finish, operations), call
             )
         else:
@@ -222,7 +184,7 @@ class ApiContext:
     def has_space_to_delete(self, call: Call, kind: int, message: bytes) -> bool:
         """Rejects the call if not. Call `authorise_write` first: the alarm blocks everyone's writes, and a member with
         less space stalls before it applies the request, even one that it will deny."""
-        has_space = self._disk.fits_request(kind, message)
+        has_space = self.node.disk.fits_request(kind, message)
         if not has_space:
             self.reject_no_space(call)
         return has_space
@@ -242,12 +204,12 @@ class ApiContext:
 
     def _respond_large(self, call: Call, header: bytes, result: Response, share: BudgetShare | None) -> None:
         """The response is already in memory, so it counts against the budget without waiting for it."""
-        size_bytes = len(header) + len(result.body)
+        budget, size_bytes = self.node.list_budget, len(header) + len(result.body)
         if share is None:
-            if not self._budget.may_count(call.flow):
-                reject(call, status_of(ResponseTooLarge(self._budget.max_txn_bytes(can_wait=True), result.revision)))
+            if not budget.may_count(call.flow):
+                reject(call, status_of(ResponseTooLarge(budget.max_txn_bytes(can_wait=True), result.revision)))
                 return
-            share = self._budget.count(size_bytes, call.flow)
+            share = budget.count(size_bytes, call.flow)
         share.start_sending(size_bytes, call.cut_off)
         call.reply_in_parts([header, result.body], share.release)
 
@@ -283,7 +245,7 @@ class ApiContext:
             else:
                 self.authorise(call, check, then, argument)
 
-        self._linearizable(on_confirmed, call)
+        self.linearizable(on_confirmed, call)
 
     def authorise(self, call: Call, check: IdentityCheck, then: Callable[[Argument], None], argument: Argument) -> None:
         """Call `then(argument)` if the caller may read; otherwise reject the call.
@@ -332,7 +294,7 @@ class ApiContext:
         """Reject a request before it is proposed, and raise the NOSPACE alarm. The alarm blocks everyone's writes, so
         an unauthenticated caller cannot raise it."""
         if self.permits(call, self.auth.check_authenticated):
-            self._space.raise_alarm()
+            self.node.space.raise_alarm()
             reject(call, errors.NO_SPACE)
 
 

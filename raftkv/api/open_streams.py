@@ -13,9 +13,9 @@ from raftkv.api.methods import OnStall
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from raftkv.api.context import Member
     from raftkv.api.methods import MethodRow
     from raftkv.rpc.service import Call, StreamHandler, StreamReceiver
+    from raftkv.server import Node
 
 ELECTION_TIMEOUTS: Final = 3
 
@@ -25,8 +25,8 @@ def wants_leader(call: Call) -> bool:
 
 
 class OpenStreams:
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, node: Node) -> None:
+        self._node = node
         self._calls: dict[OnStall, dict[Call, None]] = {each: {} for each in OnStall}
         self._wanting_leader: dict[Call, None] = {}
         self._leaderless_since: float | None = None
@@ -47,7 +47,7 @@ class OpenStreams:
             reject(call, status)
 
     def on_tick(self, election_timeout_s: float, now: float) -> None:
-        if self._member.leader_id:
+        if self._node.leader_id:
             self._leaderless_since = None
         elif self._leaderless_since is None:
             self._leaderless_since = now

@@ -1,7 +1,4 @@
-"""Every gRPC service of a member, and the routes to their methods.
-
-The one module that knows which components of the member each service uses.
-"""
+"""Every gRPC service of a member, and the routes to their methods."""
 
 from __future__ import annotations
 
@@ -25,25 +22,19 @@ from raftkv.api.grpc.health import Health
 from raftkv.api.grpc.history import History
 from raftkv.api.grpc.kv import KV
 from raftkv.api.grpc.lease import LeaseService
-from raftkv.api.grpc.long_read import ReadParts
 from raftkv.api.grpc.maintenance import Maintenance
 from raftkv.api.grpc.quota import QuotaService
 from raftkv.api.grpc.snapshot import Snapshots
-from raftkv.api.grpc.snapshot_sender import SnapshotSender
-from raftkv.api.grpc.status import Status
+from raftkv.api.grpc.status import status
 from raftkv.api.grpc.watch import WatchService
-from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
 from raftkv.api.methods import OnStall
 from raftkv.api.rate_limits import RateLimiter
-from raftkv.api.write_window import WriteWindows
-from raftkv.display import units
-from raftkv.pb.responses import HeaderEncoder
 from raftkv.server.conditions import Allowed, Condition
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Recorder
-    from raftkv.api.context import Handlers, LinearizableCall
+    from raftkv.api.context import Handlers
     from raftkv.api.inspect.cluster import MetricsExcerpt
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.api.tracing.tracer import Tracer
@@ -63,78 +54,36 @@ class Services:
         """`recorder`, `tracer`: for the audit log and for tracing, if they are enabled."""
         config = node.config
         linearizable = node.linearizable if tracer is None else tracer.follow(node)
-        context = _context(node, registry, linearizable)
-        reads = ReadParts(
-            node.store, node.backend, linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
-        )
+        context = ApiContext(node, registry, linearizable)
         limiter = None
         if config.rate_limit or any(config.rate_limit_overrides.values()):
             limiter = RateLimiter(config.rate_limit, config.rate_limit_overrides, node.now, node.counters.rate_limited)
             node.on_tick(limiter.on_tick)
-        watch = WatchService(
-            context,
-            node.hub,
-            node.wake_watchers,
-            node.progress_interval_s,
-            config.max_recv_bytes,
-            limiter,
-            config.max_watchers_per_connection,
-            config.max_queue_bytes,
-        )
-        lease = LeaseService(
-            context,
-            node.lessor,
-            node.quota,
-            node.leader_calls,
-            node.scheduler,
-            node.new_lease_id,
-            node.now,
-            node.min_lease_ttl_s,
-            config.max_waiting_requests,
-        )
+        watch = WatchService(context, limiter)
         health = Health(context)
         local = LocalClient()
-        claims = Claims(local, node.hub, node.wake_watchers, node.loop)
-        election = Election(context, claims)
-        backup = Backup(
-            context,
-            node.log,
-            node.backend,
-            node.applier,
-            node.store,
-            node.cluster_id,
-            node.peer_manager.log_readers,
-            node.linearizable,
-            node.now,
-        )
+        claims = Claims(node, local)
+        backup = Backup(context)
         for each in (watch, backup):
             node.on_tick(each.on_tick)
-        status = Status(
-            context,
-            node,
-            node.raft_status,
-            node.applier,
-            node.backend,
-            node.alarms,
-            node.space,
-            config.quota_backend_bytes,
-            partial(node.conditions.why_not, attrgetter("streams")),
-        )
-        inspect = Inspect(context, node, status.response, metrics)
+        inspect = Inspect(context, metrics)
         self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
         """What the peer URLs serve."""
         services: list[Handlers] = [
-            KV(context, reads, node.quota, node.compactor, config.max_txn_ops, partial(_may_wait, node)).handlers(),
+            KV(context).handlers(),
             watch.handlers(),
-            lease.handlers(),
-            Cluster(context, node.members, node.reconfiguration, node.leader_calls).handlers(),
-            status.handlers(),
-            *_maintenance(node, context),
-            Auth(context, node.authenticator, node.spawn).handlers(),
+            LeaseService(context).handlers(),
+            Cluster(context).handlers(),
+            {"etcdserverpb.Maintenance/Status": partial(status, context)},
+            Maintenance(context).handlers(),
+            Hashes(context).handlers(),
+            Snapshots(node).handlers(),
+            Downgrade(context, node.applier, node.linearizable).handlers(),
+            Auth(context).handlers(),
             health.handlers(),
             Lock(claims).handlers(),
-            election.handlers(),
-            History(context, node.store, node.backend).handlers(),
+            Election(context, claims).handlers(),
+            History(context).handlers(),
             QuotaService(context, node.store).handlers(),
             backup.handlers(),
             inspect.handlers,
@@ -147,7 +96,7 @@ class Services:
 
             names = dict.fromkeys(method.partition("/")[0] for handlers in services for method in handlers)
             services.append(Reflection(context, names).handlers())
-        self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
+        self._admission = Admission(context, *services, limiter=limiter)
         node.on_tick(partial(self._admission.streams.on_tick, config.election_timeout_ms / 1000))
         inner = self._admission.for_inner_calls
         local.bind(inner if tracer is None else tracer.traced(inner, is_inner=True))
@@ -170,9 +119,9 @@ class Services:
             return
         # Not `Condition.STALLED`, which is set only after the OUT_OF_ROTATION that a stall causes.
         cannot_apply = DISK_STALLED if self._node.disk_stall.reason else OUT_OF_ROTATION
-        status = cannot_apply if allowed.data else STOPPED
-        admission.streams.end(status, admission.stalled)
-        self._claims.end_streams(status)
+        ending = cannot_apply if allowed.data else STOPPED
+        admission.streams.end(ending, admission.stalled)
+        self._claims.end_streams(ending)
 
     def _stalled_methods(self, allowed: Allowed) -> tuple[OnStall, ...]:
         if allowed.streams:
@@ -193,44 +142,3 @@ class Services:
         """Close all streams, so that their clients reconnect to another member."""
         self._admission.streams.end(STOPPED)
         self._claims.end_streams()
-
-
-def _may_wait(node: Node, size_bytes: int) -> bool:
-    """With a leader, writes that wait for the list budget soon get their turn, so none is rejected."""
-    return bool(node.leader_id) or size_bytes <= node.config.max_queue_bytes
-
-
-def _context(node: Node, registry: RegistryCounts, linearizable: LinearizableCall) -> ApiContext:
-    by_certificate = node.config.client_tls.client_cert_auth
-    return ApiContext(
-        HeaderEncoder(node.cluster_id, node.member_id),
-        node,
-        node.applier,
-        node.backend,
-        node.store,
-        node.lessor,
-        node.auth,
-        Identifier(node.auth, node.authenticator, by_certificate=by_certificate),
-        WriteWindows(node.propose, node.config.max_waiting_requests, node.config.max_queue_bytes),
-        linearizable,
-        node.space,
-        node.disk,
-        node.list_budget,
-        registry,
-        node.config.max_request_bytes,
-        node.scheduler,
-    )
-
-
-def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
-    """The methods of etcdserverpb.Maintenance except Status."""
-    sender = SnapshotSender(
-        node.backend, node.applier, node.durations.snapshot, node.counters, node.loop, node.linearizable
-    )
-    sender.sent.subscribe(lambda size: node.events.add("snapshot", f"sent a client a snapshot of {units.size(size)}"))
-    return [
-        Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),
-        Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations).handlers(),
-        Snapshots(sender, node.store).handlers(),
-        Downgrade(context, node.applier, node.linearizable).handlers(),
-    ]

@@ -25,7 +25,8 @@ from google.protobuf import json_format, message_factory
 
 import raftkv.pb
 from raftkv.api.gateway.paths import BINDINGS
-from raftkv.api.http.router import Pages, health_pages
+from raftkv.api.http.health import HealthPages
+from raftkv.api.http.router import Pages
 from raftkv.api.methods import method_rows
 from raftkv.client import Client
 from raftkv.rpc.http_guard import Guard
@@ -342,7 +343,7 @@ def test_a_port_has_no_gateway(member: Member, port: str) -> None:
 def candidate_pages() -> set[str]:
     """A member cannot list its pages. These are the router's, and every path that is written out near it."""
     node: Any = HealthNode()
-    found = set(Pages(node, Guard(), health_pages(node).pages())._pages)
+    found = set(Pages(node, Guard(), HealthPages(node).pages())._pages)
     package = Path(raftkv.__file__).parent
     for file in (package / "daemon.py", *(package / "api").rglob("*.py")):
         texts = (each.value for each in ast.walk(ast.parse(file.read_text())) if isinstance(each, ast.Constant))

@@ -15,7 +15,6 @@ import pytest
 
 from chaos.workloads import WORKLOADS
 from raftkv.api.http.health import HealthPages
-from raftkv.api.http.router import health_pages
 from raftkv.server.conditions import Conditions
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim import bugs, page, regressions
@@ -258,13 +257,13 @@ def test_outvoted_member_must_not_be_ready(monkeypatch: pytest.MonkeyPatch, prob
             node.loop.call_later(1.0, node.divergence.outvoted.emit, False)
 
     def uninformed_pages(node) -> HealthPages:
-        pages = health_pages(node)
+        pages = HealthPages(node)
         pages._conditions = Conditions()
         return pages
 
     monkeypatch.setattr(Monitors, "watch_readiness", outvote_briefly)
     if not probes_know:
-        monkeypatch.setattr("tests.support.probes.health_pages", uninformed_pages)
+        monkeypatch.setattr("tests.support.probes.HealthPages", uninformed_pages)
     failure = run(Scenario(1, (Fault(3.0, "stop", ("10.0.0.2",)),), ("register",), (), until_s=4.0)).failure
     assert not failure if probes_know else "passes /readyz although it rejects calls" in failure
 

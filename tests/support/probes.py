@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from raftkv.api.http.router import health_pages
+from raftkv.api.http.health import HealthPages
 from raftkv.server import Node
 
 
 def probe(node: Node, path: str, on_status: Callable[[int], object]) -> None:
     request = SimpleNamespace(path=path, query={}, respond=lambda status, _headers, _body: on_status(status))
-    health_pages(node).pages()[path](request)
+    HealthPages(node).pages()[path](request)

@@ -23,11 +23,10 @@ from raftkv.api.errors import Status, reject
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    import asyncio
-
     from raftkv.api.concurrency.local_client import LocalClient
     from raftkv.rpc.service import Call
-    from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub
+    from raftkv.server import Node
+    from raftkv.state.mvcc.watch import EventBatch, Watcher
 
 DEFAULT_TTL_S: Final = 60
 """TTL of the lease granted to a call that has none. That lease is never renewed."""
@@ -148,14 +147,11 @@ class Claims:
 
     __slots__ = ("_open", "_seen", "_seen_at", "ending", "hub", "local", "loop", "shared_keys", "wake_hub")
 
-    def __init__(
-        self, local: LocalClient, hub: WatchHub, wake_hub: Callable[[], None], loop: asyncio.AbstractEventLoop
-    ) -> None:
-        """`wake_hub`: let the hub deliver what its watchers have not seen yet."""
+    def __init__(self, node: Node, local: LocalClient) -> None:
         self.local = local
-        self.hub = hub
-        self.wake_hub = wake_hub
-        self.loop = loop
+        self.hub = node.hub
+        self.wake_hub = node.wake_watchers
+        self.loop = node.loop
         self.shared_keys: dict[bytes, SharedKey] = {}
         """By key. Holds a key as long as a call uses it."""
         self._open: dict[Claim, None] = {}

@@ -18,17 +18,15 @@ from raftkv.state.apply import Kind
 from raftkv.state.auth import AuthError, Identity, RoleNotFound, UserNotFound
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, Handler, Handlers, Spawn
+    from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.server.security.authenticator import Authenticator
 
 
 class Auth:
-    def __init__(self, context: ApiContext, authenticator: Authenticator, spawn: Spawn) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
+        self._node = context.node
         self._auth = context.auth
-        self._authenticator = authenticator
-        self._spawn = spawn
 
     def handlers(self) -> Handlers:
         change, query = self._change, self._query
@@ -56,11 +54,11 @@ class Auth:
 
     def authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest, _message: bytes) -> None:
         # A login may wait for long, so it keeps no more of the request than bcrypt reads.
-        self._spawn(self._authenticate(call, request.name, request.password[:MAX_PASSWORD_BYTES]))
+        self._node.spawn(self._authenticate(call, request.name, request.password[:MAX_PASSWORD_BYTES]))
 
     async def _authenticate(self, call: Call, name: str, password: str) -> None:
         try:
-            revision, token = await self._authenticator.authenticate(name, password, call)
+            revision, token = await self._node.authenticator.authenticate(name, password, call)
         except (AuthError, NodeError) as rejection:
             reject(call, for_login(status_of(rejection)))
         else:
@@ -94,7 +92,7 @@ class Auth:
     ) -> None:
         """A client may send a hash instead of a password. If it sends both, the password wins."""
         if needs_hash and (request.password or not request.hashedPassword):
-            self._spawn(self._hash(call, kind, request))
+            self._node.spawn(self._hash(call, kind, request))
         else:
             self._context.propose(call, kind, request.SerializeToString())
 
@@ -102,7 +100,7 @@ class Auth:
         self, call: Call, kind: Kind, request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
     ) -> None:
         try:
-            hashed = await self._authenticator.hash(request.password, call)
+            hashed = await self._node.authenticator.hash(request.password, call)
         except NodeError as rejection:
             reject(call, status_of(rejection))
             return

@@ -17,16 +17,8 @@ from raftkv.raft import Compacted, Unavailable
 from raftkv.raft.codec import encode_entries
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from raftkv.api.context import ApiContext, Handlers
-    from raftkv.raft import MemoryStorage
     from raftkv.rpc.service import Call
-    from raftkv.server.callbacks import Linearizable
-    from raftkv.server.maintenance.log_readers import LogReaders
-    from raftkv.state.apply import Applier
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
 
 CHUNK_BYTES: Final = 1 << 20
 """Entry bytes per message; a larger entry is sent alone."""
@@ -35,27 +27,8 @@ CONFIRM_EVERY_S: Final = 2.0
 
 
 class Backup:
-    def __init__(
-        self,
-        context: ApiContext,
-        log: MemoryStorage,
-        backend: Backend,
-        applier: Applier,
-        store: Store,
-        cluster_id: int,
-        readers: LogReaders,
-        linearizable: Linearizable,
-        now: Callable[[], float],
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self.context = context
-        self.log = log
-        self.backend = backend
-        self.applier = applier
-        self.store = store
-        self.cluster_id = cluster_id
-        self.readers = readers
-        self.linearizable = linearizable
-        self.now = now
         self.streams: dict[EntryStream, None] = {}
 
     def handlers(self) -> Handlers:
@@ -70,10 +43,21 @@ class Backup:
 
 
 class EntryStream:
-    __slots__ = ("_confirmed_s", "_index", "_is_confirming", "_is_sending", "_is_writable", "_service", "_term", "call")
+    __slots__ = (
+        "_confirmed_s",
+        "_index",
+        "_is_confirming",
+        "_is_sending",
+        "_is_writable",
+        "_node",
+        "_service",
+        "_term",
+        "call",
+    )
 
     def __init__(self, service: Backup, call: Call) -> None:
         self._service = service
+        self._node = service.context.node
         self.call = call
         self._index = self._term = 0
         """The last entry that was sent, or that the caller had before."""
@@ -88,7 +72,7 @@ class EntryStream:
         request = self._service.context.parse(self.call, backup_pb2.EntriesRequest.FromString, message)
         if request is not None:
             # Catch up first: otherwise an entry may be missing only because this member is behind.
-            self._service.linearizable(self._start, request)
+            self._node.linearizable(self._start, request)
 
     def _start(self, request: backup_pb2.EntriesRequest, error: Exception | None) -> None:
         if self.call.cancelled:
@@ -96,7 +80,7 @@ class EntryStream:
         if error is not None:
             reject(self.call, status_of(error))
             return
-        applier = self._service.applier
+        applier = self._node.applier
         self._index, self._term = request.index, request.term
         if not request.index:
             self._index, self._term = applier.index, applier.term
@@ -104,13 +88,13 @@ class EntryStream:
             return
         assert self not in self._service.streams, "a call has one request"
         self._service.streams[self] = None
-        self._service.readers.enter()
-        self._send_up_to_date(self._service.now())
+        self._node.peer_manager.log_readers.enter()
+        self._send_up_to_date(self._node.now())
 
     def _has_entry(self, index: int, term: int) -> bool:
         """Whether this member has applied that entry, and its log continues from there. Rejects the call if not."""
         try:
-            if index <= self._service.applier.index and self._service.log.term(index) == term:
+            if index <= self._node.applier.index and self._node.log.term(index) == term:
                 return True
             reject(self.call, LOG_DIFFERS)
         except Unavailable:
@@ -127,10 +111,10 @@ class EntryStream:
 
     def on_tick(self, now_s: float) -> None:
         self._send_new()
-        is_idle = self._index == self._service.applier.index and self._is_writable
+        is_idle = self._index == self._node.applier.index and self._is_writable
         if is_idle and not self._is_confirming and now_s - self._confirmed_s >= CONFIRM_EVERY_S:
             self._is_confirming = True
-            self._service.linearizable(self._on_confirmed, now_s)
+            self._node.linearizable(self._on_confirmed, now_s)
 
     def _on_confirmed(self, requested_s: float, error: Exception | None) -> None:
         self._is_confirming = False
@@ -138,7 +122,7 @@ class EntryStream:
             reject(self.call, status_of(error))  # the client can retry on another member
             return
         self._send_new()  # under load there are always new ones
-        if self._index == self._service.applier.index and self._is_permitted():
+        if self._index == self._node.applier.index and self._is_permitted():
             self._send_up_to_date(requested_s)
 
     def _send_up_to_date(self, now_s: float) -> None:
@@ -151,15 +135,15 @@ class EntryStream:
             run_for(self.call, self._send_chunks)
 
     def _send_chunks(self) -> None:
-        service, self._is_sending = self._service, False
-        if self not in service.streams or not self._is_permitted():
+        self._is_sending = False
+        if self not in self._service.streams or not self._is_permitted():
             return
         for _ in range(CHUNKS_PER_TICK):
-            applied = service.applier.index
+            applied = self._node.applier.index
             if not self._is_writable or self._index >= applied:
                 return
             try:
-                entries = service.log.entries(self._index + 1, applied + 1, CHUNK_BYTES)
+                entries = self._node.log.entries(self._index + 1, applied + 1, CHUNK_BYTES)
             except Compacted:
                 reject(self.call, LOG_TOO_SHORT)
                 return
@@ -169,16 +153,15 @@ class EntryStream:
             self._index, self._term = entries[-1].index, entries[-1].term
 
     def _send(self, entries: bytes, last: int) -> None:
-        service = self._service
         # A partially applied store has revisions of an entry that is not complete yet, and so not in the backup.
-        is_current = last == service.applier.index and not service.backend.is_partially_applied
+        is_current = last == self._node.applier.index and not self._node.backend.is_partially_applied
         chunk = backup_pb2.LogPiece(
-            cluster_id=service.cluster_id,
+            cluster_id=self._node.cluster_id,
             index=self._index,
             term=self._term,
             entries=entries,
-            state_hash=service.applier.hashes.at(last) or 0,
-            revision=service.store.current_revision if is_current else 0,
+            state_hash=self._node.applier.hashes.at(last) or 0,
+            revision=self._node.store.current_revision if is_current else 0,
             time=int(time.time()),
         )
         self._is_writable = self.call.send(chunk.SerializeToString())
@@ -191,4 +174,4 @@ class EntryStream:
     def on_closed(self) -> None:
         if self in self._service.streams:
             del self._service.streams[self]
-            self._service.readers.leave(self._service.now())
+            self._node.peer_manager.log_readers.leave(self._node.now())

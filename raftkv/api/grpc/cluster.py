@@ -17,21 +17,14 @@ from raftkv.state.apply import Kind, Response, Result
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.server.cluster.leader_calls import LeaderCalls
-    from raftkv.server.cluster.reconfiguration import Reconfiguration
-    from raftkv.state.membership import Members
 
 MAX_PEER_URLS = 256
 
 
 class Cluster:
-    def __init__(
-        self, context: ApiContext, members: Members, reconfiguration: Reconfiguration, leader_calls: LeaderCalls
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._members = members
-        self._reconfiguration = reconfiguration
-        self._leader_calls = leader_calls
+        self._node = context.node
 
     def handlers(self) -> Handlers:
         return {
@@ -47,14 +40,14 @@ class Cluster:
         authorise(call, self._context.auth.check_identity, self._reply_list, call)
 
     def _reply_list(self, call: Call) -> None:
-        body = rpc_pb2.MemberListResponse(members=[each.to_message() for each in self._members]).SerializeToString()
-        call.reply(self._context.header_without_revision() + body)
+        response = rpc_pb2.MemberListResponse(members=[each.to_message() for each in self._node.members])
+        call.reply(self._context.header_without_revision() + response.SerializeToString())
 
     def member_add(self, call: Call, request: rpc_pb2.MemberAddRequest, _message: bytes) -> None:
-        self._reconfiguration.add(_stripped(request.peerURLs), request.isLearner, self._finish, call)
+        self._node.reconfiguration.add(_stripped(request.peerURLs), request.isLearner, self._finish, call)
 
     def member_remove(self, call: Call, request: rpc_pb2.MemberRemoveRequest, _message: bytes) -> None:
-        self._reconfiguration.remove(request.ID, self._finish, call)
+        self._node.reconfiguration.remove(request.ID, self._finish, call)
 
     def member_update(self, call: Call, request: rpc_pb2.MemberUpdateRequest, _message: bytes) -> None:
         request.peerURLs[:] = _stripped(request.peerURLs)
@@ -62,7 +55,7 @@ class Cluster:
 
     def member_promote(self, call: Call, _request: rpc_pb2.MemberPromoteRequest, message: bytes) -> None:
         method = peer_pb2.ForwardRequest.PROMOTE
-        self._leader_calls.call(method, message, self._finish_promotion, call, deadline_s=call.deadline)
+        self._node.leader_calls.call(method, message, self._finish_promotion, call, deadline_s=call.deadline)
 
     def _finish(self, call: Call, result: Result) -> None:
         if isinstance(result, Response):

@@ -17,42 +17,26 @@ from raftkv.state.apply.store_hash import hash_store
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Scheduler
-    from raftkv.server.durations import Durations
-    from raftkv.server.maintenance.compactor import Compactor
-    from raftkv.state.mvcc import HashResult, Store
+    from raftkv.state.mvcc import HashResult
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend
 
 
 class Hashes:
-    def __init__(
-        self,
-        context: ApiContext,
-        store: Store,
-        backend: Backend,
-        compactor: Compactor,
-        scheduler: Scheduler,
-        durations: Durations,
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._store = store
-        self._backend = backend
-        self._compactor = compactor
-        self._scheduler = scheduler
-        self._durations = durations
+        self._node = context.node
 
     def handlers(self) -> Handlers:
         return {"etcdserverpb.Maintenance/Hash": self.hash, "etcdserverpb.Maintenance/HashKV": self.hash_kv}
 
     def hash(self, call: Call, _request: rpc_pb2.HashRequest, _message: bytes) -> None:
-        start_unary(self._scheduler, call, self._hash_store(call))
+        start_unary(self._node.scheduler, call, self._hash_store(call))
 
     def hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest, _message: bytes) -> None:
         self._hash_revision(call, request.revision)
 
     def _hash_revision(self, call: Call, revision: int) -> None:
-        compactor = self._compactor
+        compactor = self._node.compactor
         if compactor.hashes.awaits(revision):
             compactor.when_finished(lambda: self._hash_revision(call, revision))
             return
@@ -60,20 +44,20 @@ class Hashes:
         if known is not None:
             call.reply(self._context.header_now() + _body(known))
             return
-        start_unary(self._scheduler, call, self._hash_kv(call, revision))
+        start_unary(self._node.scheduler, call, self._hash_kv(call, revision))
 
     def _hash_store(self, call: Call) -> Steps[None]:
         started_s, header = perf_counter(), self._context.header_now()
-        with closing(self._backend.pin()) as pin:
-            crc = yield from hash_store(pin.txn, self._backend.tables)
-        self._durations.hash.observe(perf_counter() - started_s)
+        with closing(self._node.backend.pin()) as pin:
+            crc = yield from hash_store(pin.txn, self._node.backend.tables)
+        self._node.durations.hash.observe(perf_counter() - started_s)
         call.reply(header + rpc_pb2.HashResponse(hash=crc).SerializeToString())
 
     def _hash_kv(self, call: Call, revision: int) -> Steps[None]:
         started_s, header = perf_counter(), self._context.header_now()
-        with closing(self._backend.pin()) as pin:
-            found = yield from self._store.hash_kv(lambda: pin.txn, revision)
-        self._durations.hash_kv.observe(perf_counter() - started_s)
+        with closing(self._node.backend.pin()) as pin:
+            found = yield from self._node.store.hash_kv(lambda: pin.txn, revision)
+        self._node.durations.hash_kv.observe(perf_counter() - started_s)
         call.reply(header + _body(found))
 
 

@@ -13,15 +13,12 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
 
 
 class History:
-    def __init__(self, context: ApiContext, store: Store, backend: Backend) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._store = store
-        self._backend = backend
+        self._node = context.node
 
     def handlers(self) -> Handlers:
         return {"raftkvpb.History/RevisionAt": self.revision_at, "raftkvpb.History/TimeOf": self.time_of}
@@ -36,7 +33,7 @@ class History:
         self._context.authorise_up_to_date(call, self._context.auth.check_authenticated, then, None)
 
     def _respond_revision(self, call: Call, time_s: int) -> None:
-        txn, tables, store = self._backend.read(), self._backend.tables, self._store
+        txn, tables, store = self._node.backend.read(), self._node.backend.tables, self._node.store
         span = times.span_s(txn, tables)
         if span is None or time_s < span[0]:
             # Compaction leaves one record from before the compact revision. So if there is one, older times are gone.
@@ -51,13 +48,13 @@ class History:
 
     def _respond_time(self, call: Call, revision: int) -> None:
         try:
-            self._store.check_readable(revision)
+            self._node.store.check_readable(revision)
         except MvccError as rejection:
             reject(call, status_of(rejection))
         else:
-            self._reply(call, revision if revision > 0 else self._store.current_revision)
+            self._reply(call, revision if revision > 0 else self._node.store.current_revision)
 
     def _reply(self, call: Call, revision: int) -> None:
-        written_s = times.time_of(self._backend.read(), self._backend.tables, revision)
+        written_s = times.time_of(self._node.backend.read(), self._node.backend.tables, revision)
         body = history_pb2.RevisionTime(revision=revision, time=written_s)
         call.reply(self._context.header_now() + body.SerializeToString())

@@ -28,12 +28,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.api.context import ApiContext, Handlers
-    from raftkv.api.grpc.long_read import ReadParts, Scan
+    from raftkv.api.grpc.long_read import Scan
     from raftkv.api.readers import IdentityCheck
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call
-    from raftkv.server.maintenance.compactor import Compactor
-    from raftkv.server.maintenance.quota import Quota
     from raftkv.state.apply.access import Caller
     from raftkv.state.mvcc import RangeScan
     from raftkv.steps import Steps
@@ -59,12 +57,11 @@ class KV:
     __slots__ = (
         "_auth",
         "_backend",
-        "_compactor",
         "_context",
         "_deletions",
         "_linearizable",
         "_max_txn_ops",
-        "_parts",
+        "_node",
         "_puts",
         "_quota",
         "_ranges",
@@ -73,24 +70,15 @@ class KV:
         "_writes",
     )
 
-    def __init__(
-        self,
-        context: ApiContext,
-        parts: ReadParts,
-        quota: Quota,
-        compactor: Compactor,
-        max_txn_ops: int,
-        may_wait: Callable[[int], bool] | None = None,
-    ) -> None:
-        """`may_wait`: see `Writes`."""
+    def __init__(self, context: ApiContext) -> None:
+        node = context.node
         self._context = context
         self._auth = context.auth
-        self._parts = parts
-        self._store, self._backend, self._linearizable = parts.store, parts.backend, parts.linearizable
-        self._quota = quota
-        self._compactor = compactor
-        self._max_txn_ops = max_txn_ops
-        self._writes = Writes(context, parts, quota, max_txn_ops, may_wait)
+        self._node = node
+        self._store, self._backend, self._linearizable = node.store, node.backend, context.linearizable
+        self._quota = node.quota
+        self._max_txn_ops = node.config.max_txn_ops
+        self._writes = Writes(context)
         counts = context.registry
         self._puts, self._deletions, self._txns = counts["Put"], counts["DeleteRange"], counts["Txn"]
         self._ranges = counts["Range"]
@@ -168,7 +156,7 @@ class KV:
     def _finish_physical(self, call: Call, result: Result) -> None:
         """The response waits until this member has deleted what the compaction made unreadable."""
         if isinstance(result, Response):
-            self._compactor.when_finished(lambda: self._context.finish(call, result))
+            self._node.compactor.when_finished(lambda: self._context.finish(call, result))
         else:
             self._context.finish(call, result)
 
@@ -186,7 +174,7 @@ class KV:
             self._linearizable(self._on_confirmed, _Read(call, request, count, is_txn=False))
 
     def range_stream(self, call: Call) -> RangeStream:
-        return RangeStream(self._context, self._parts, call)
+        return RangeStream(self._context, call)
 
     def _on_confirmed(self, read: _Read, error: Exception | None) -> None:
         """`error`: why the read cannot be linearizable."""
@@ -260,10 +248,11 @@ class KV:
         return self._store.scan(self._backend.read(), query)
 
     def _start_txn(self, request: rpc_pb2.TxnRequest) -> ReadOnlyTxn:
-        return ReadOnlyTxn(self._store, self._backend.read(), request, self._parts.budget.max_txn_bytes(can_wait=True))
+        max_bytes = self._node.list_budget.max_txn_bytes(can_wait=True)
+        return ReadOnlyTxn(self._store, self._backend.read(), request, max_bytes)
 
     def _finish_long(self, read: _Read, scan: Scan, steps: Steps[None], new_scan: Callable[[], Scan]) -> None:
         """The first step of `scan` has shown that the response is, or may become, a large one."""
         call = read.call
-        long_read = LongRead(self._context, self._parts, call, read.count, self._access(read))
-        start_unary(self._parts.scheduler, call, long_read.finish(scan, steps, new_scan, call.reply_in_parts))
+        long_read = LongRead(self._context, call, read.count, self._access(read))
+        start_unary(self._node.scheduler, call, long_read.finish(scan, steps, new_scan, call.reply_in_parts))

@@ -4,7 +4,6 @@ only it tracks expiry."""
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -26,11 +25,8 @@ from raftkv.system.garbage import detached
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Scheduler
     from raftkv.server.cluster.leader_calls import LeaderCalls, Respond
-    from raftkv.server.maintenance.quota import Quota
     from raftkv.state.auth import Identity
-    from raftkv.state.lease import Lessor
     from raftkv.steps import Steps
 
 
@@ -83,29 +79,14 @@ def _release(ticket: Ticket, respond: Respond, context: Any, result: bytes | Exc
 
 
 class LeaseService:
-    def __init__(
-        self,
-        context: ApiContext,
-        lessor: Lessor,
-        quota: Quota,
-        leader_calls: LeaderCalls,
-        scheduler: Scheduler,
-        new_id: Callable[[], int],
-        now: Callable[[], float],
-        min_ttl_s: int,
-        max_waiting: int,
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._lessor = lessor
-        self._quota = quota
+        self._node = context.node
+        leader_calls, max_waiting = context.node.leader_calls, context.node.config.max_waiting_requests
         self._renewals = _LeaderQueue(leader_calls, peer_pb2.ForwardRequest.KEEP_ALIVE, MAX_RENEWALS, max_waiting)
         self._ttl_queries = _LeaderQueue(
             leader_calls, peer_pb2.ForwardRequest.TIME_TO_LIVE, MAX_TTL_QUERIES, max_waiting
         )
-        self._scheduler = scheduler
-        self._new_id = new_id
-        self._now = now
-        self._min_ttl_s = min_ttl_s
         self._backlogs = PerConnection(partial(_Backlog, BACKLOG_FACTOR * max_waiting))
 
     def handlers(self) -> Handlers:
@@ -118,12 +99,12 @@ class LeaseService:
         }
 
     def grant(self, call: Call, request: rpc_pb2.LeaseGrantRequest, _message: bytes) -> None:
-        if not self._quota.allows(LEASE_GRANT_COST_BYTES):
+        if not self._node.quota.allows(LEASE_GRANT_COST_BYTES):
             self._context.reject_no_space(call)
             return
         # The id and the minimum TTL are fixed before proposing, so that all members apply the same values.
-        request.TTL = granted_ttl_s(request.TTL, self._min_ttl_s)
-        request.ID = request.ID or self._new_id()
+        request.TTL = granted_ttl_s(request.TTL, self._node.min_lease_ttl_s)
+        request.ID = request.ID or self._node.new_lease_id()
         self._context.propose_for_any_name(call, Kind.LEASE_GRANT, request.SerializeToString())
 
     def revoke(self, call: Call, _request: rpc_pb2.LeaseRevokeRequest, message: bytes) -> None:
@@ -163,11 +144,11 @@ class LeaseService:
             call.reply(self._context.header_now() + result)
 
     def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, _message: bytes) -> None:
-        start_unary(self._scheduler, call, self._list_leases(call))
+        start_unary(self._node.scheduler, call, self._list_leases(call))
 
     def _list_leases(self, call: Call) -> Steps[None]:
         context = self._context
-        remaining = yield from self._lessor.ids(self._now())
+        remaining = yield from self._node.lessor.ids(self._node.now())
         chunks: list[bytes] = []
         while True:
             ids = list(islice(remaining, LEASES_PER_STEP))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from raftkv.api.errors import Status, reject
 from raftkv.api.long_call import called_back
@@ -19,28 +19,14 @@ from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, LinearizableCall
+    from raftkv.api.context import ApiContext
     from raftkv.api.readers import IdentityCheck
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call, Release
-    from raftkv.scheduler import Job, Scheduler
-    from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
-    from raftkv.server.slow_requests import SlowRequests
-    from raftkv.state.mvcc import Store
+    from raftkv.scheduler import Job
+    from raftkv.server.maintenance.list_budget import BudgetShare
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend, ReadTxn
-
-
-class ReadParts(NamedTuple):
-    """The components needed to read the store."""
-
-    store: Store
-    backend: Backend
-    linearizable: LinearizableCall
-    scheduler: Scheduler
-    budget: ListBudget
-    slow_requests: SlowRequests
-    now: Callable[[], float]
 
 
 class Scan(Protocol):
@@ -110,7 +96,6 @@ class LongRead:
     """One read."""
 
     context: ApiContext
-    parts: ReadParts
     call: Call
     prefix_count: PrefixCount | None
     """Where to count the bytes of the response."""
@@ -128,12 +113,12 @@ class LongRead:
         If the budget is exhausted or the store is replaced, what was read so far is dropped, and the read waits
         without memory or a snapshot. Then `new_scan` reads the newest state. A delay keeps it linearizable.
         """
-        context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
+        context, node, expected_bytes = self.context, self.context.node, scan.expected_bytes
         # A read that is long only because it counts many keys does not wait.
         if expected_bytes > LARGE_BYTES:
-            share = parts.budget.acquire(expected_bytes, self.call.flow, may_reject=not isinstance(scan, KeyRead))
+            share = node.list_budget.acquire(expected_bytes, self.call.flow, may_reject=not isinstance(scan, KeyRead))
         else:
-            share = parts.budget.begin_small(expected_bytes or 1, self.call.flow)
+            share = node.list_budget.begin_small(expected_bytes or 1, self.call.flow)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
             must_restart = not share.granted
@@ -145,13 +130,13 @@ class LongRead:
                     yield from self.authorise_again()
                     scan = new_scan()
                     steps = first_step(scan)
-                chunks, started_s = [context.header_now()], parts.now()
+                chunks, started_s = [context.header_now()], node.now()
                 if not (yield from self._read(scan, steps, share)):
                     return
                 if scan.is_done:
                     break
                 must_restart = True
-            parts.slow_requests.note("reads", 1, parts.now() - started_s)
+            node.slow_requests.note("reads", 1, node.now() - started_s)
             if not self.is_still_permitted():
                 return
             for chunk in scan.chunks():
@@ -164,7 +149,7 @@ class LongRead:
 
     def _read(self, scan: Scan, steps: Steps[None], share: BudgetShare) -> Generator[Signal | float | None, None, bool]:
         """Run `on_snapshot` within the budget. Returns False if the call has ended."""
-        with closing(on_snapshot(self.parts.backend, scan, steps)) as reading:
+        with closing(on_snapshot(self.context.node.backend, scan, steps)) as reading:
             for _ in reading:
                 yield None
                 while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):

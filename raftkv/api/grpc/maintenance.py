@@ -14,29 +14,15 @@ from raftkv.state.apply import Kind
 from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-    from typing import Any
-
-    from raftkv.api.context import ApiContext, Handlers, Spawn
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.pb import rpc_pb2
     from raftkv.rpc.service import Call
-    from raftkv.server.cluster.leadership import Leadership
 
 
 class Maintenance:
-    def __init__(
-        self,
-        context: ApiContext,
-        defragment: Callable[[], Coroutine[Any, Any, None]],
-        leadership: Leadership,
-        spawn: Spawn,
-        now: Callable[[], float],
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._rewrite_store = defragment
-        self._leadership = leadership
-        self._spawn = spawn
-        self._now = now
+        self._node = context.node
 
     def handlers(self) -> Handlers:
         return {
@@ -54,11 +40,11 @@ class Maintenance:
 
     def defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _message: bytes) -> None:
         """Rewrite this member's store only; peers are not affected. The response has no header, as in etcd."""
-        self._spawn(self._defragment(call))
+        self._node.spawn(self._defragment(call))
 
     async def _defragment(self, call: Call) -> None:
         try:
-            await self._rewrite_store()
+            await self._node.defragment()
         except Stopped as stopped:
             reject(call, status_of(stopped))
         except (NodeError, BackendError, OSError) as failure:
@@ -67,7 +53,7 @@ class Maintenance:
             call.reply(b"")
 
     def move_leader(self, call: Call, request: rpc_pb2.MoveLeaderRequest, _message: bytes) -> None:
-        self._leadership.move(request.targetID, self._now(), _finish_move, call)
+        self._node.leadership.move(request.targetID, self._node.now(), _finish_move, call)
 
 
 def _finish_move(call: Call, error: Exception | None) -> None:

@@ -32,7 +32,6 @@ from raftkv.state.mvcc.scan import BYTES_PER_STEP
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
-    from raftkv.api.grpc.long_read import ReadParts
     from raftkv.rpc.service import Call, Release
     from raftkv.scheduler import Job, Task
     from raftkv.server.maintenance.list_budget import BudgetShare
@@ -48,11 +47,11 @@ NO_FILTERS: Final = Status(Code.UNIMPLEMENTED, "RangeStream does not support rev
 class RangeStream:
     """The receiver of one RangeStream call."""
 
-    __slots__ = ("_call", "_closed", "_context", "_parts", "_task", "_unsent", "_writable")
+    __slots__ = ("_call", "_closed", "_context", "_node", "_task", "_unsent", "_writable")
 
-    def __init__(self, context: ApiContext, parts: ReadParts, call: Call) -> None:
+    def __init__(self, context: ApiContext, call: Call) -> None:
         self._context = context
-        self._parts = parts
+        self._node = context.node
         self._call = GuardedCall(context.readers, call)
         self._task: Task | None = None
         self._unsent: list[tuple[Chunk, BudgetShare | None]] = []
@@ -78,7 +77,7 @@ class RangeStream:
 
         def authorise() -> None:
             if not self._closed:
-                read = LongRead(context, self._parts, call, count, check)
+                read = LongRead(context, call, count, check)
                 context.authorise(call, check, partial(self._start, read), request)
 
         rejection = check_range_stream(request)
@@ -87,7 +86,7 @@ class RangeStream:
         elif request.serializable:
             on_confirmed(call, None)
         else:
-            self._parts.linearizable(on_confirmed, call)
+            context.linearizable(on_confirmed, call)
 
     def on_half_close(self) -> None: ...
 
@@ -105,12 +104,12 @@ class RangeStream:
         query = RangeQuery.from_request(request)
         is_paged = query.by_key and not query.count_only
         job = self._read_pages(read, query) if is_paged else self._read_whole(read, query)
-        self._task = self._parts.scheduler.start(rejecting(self._call, job), self._call.flow)
+        self._task = self._node.scheduler.start(rejecting(self._call, job), self._call.flow)
         if self._closed:  # while it waited for the read index, or in the first step
             self._task.cancel()
 
     def _scan(self, query: RangeQuery) -> RangeScan:
-        return self._parts.store.scan(self._parts.backend.read(), query)
+        return self._node.store.scan(self._node.backend.read(), query)
 
     # --- a count, or another order: read as a Range -------------------------------------------------------------------
 
@@ -132,7 +131,7 @@ class RangeStream:
 
     def _read_pages(self, read: LongRead, query: RangeQuery) -> Job:
         """A chunk that the thread decompresses is sent in the next step, after reading the next one."""
-        store, backend, budget = self._parts.store, self._parts.backend, self._parts.budget
+        store, backend, budget = self._node.store, self._node.backend, self._node.list_budget
         header, pages = self._context.header_now(), store.pages(query)
         share: BudgetShare | None = None  # for the next chunk. A small first one needs none
         unsent = self._unsent
@@ -173,7 +172,7 @@ class RangeStream:
         """This may pin a snapshot: how long it takes does not depend on the client."""
         while True:
             scan = self._scan(query)
-            yield from on_snapshot(self._parts.backend, scan, first_step(scan))
+            yield from on_snapshot(self._node.backend, scan, first_step(scan))
             if scan.is_done:
                 return scan.result().total
 

@@ -24,7 +24,7 @@ from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
 if TYPE_CHECKING:
     from raftkv.api.context import Handlers
     from raftkv.rpc.service import Call, StreamReceiver
-    from raftkv.state.mvcc import Store
+    from raftkv.server import Node
     from raftkv.storage.backend import SnapshotReader
 
 _log = logging.getLogger(__name__)
@@ -34,9 +34,9 @@ CHUNK_BYTES: Final = 1 << 20
 
 
 class Snapshots:
-    def __init__(self, sender: SnapshotSender, store: Store) -> None:
-        self._sender = sender
-        self._store = store
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._sender = SnapshotSender(node)
 
     def handlers(self) -> Handlers:
         return {"etcdserverpb.Maintenance/Snapshot": self.open}
@@ -44,7 +44,7 @@ class Snapshots:
     def open(self, call: Call) -> StreamReceiver:
         if call.metadata(FORMAT_KEY) == RAFTKV_FORMAT:
             return SnapshotStream(self._sender, call)
-        if quotas := len(self._store.all_quotas):
+        if quotas := len(self._node.store.all_quotas):
             _log.warning("snapshot in etcd's format omits the prefix quotas", extra={"kv": {"quotas": quotas}})
         return EtcdSnapshotStream(self._sender, call)
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from time import perf_counter, time
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
+from raftkv.display import units
 from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.causes import ALLOW_STALE_KEY, TEXT_UNCONFIRMED
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import LeaderChanged
-from raftkv.server.hooks import Hook
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.whole_entries import when_whole
 from raftkv.storage.backend import BackendError, CorruptionError
@@ -20,11 +20,9 @@ from raftkv.storage.backend import BackendError, CorruptionError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.observability.histogram import Histogram
     from raftkv.rpc.service import Call
-    from raftkv.server.callbacks import Linearizable
-    from raftkv.state.apply import Applier
-    from raftkv.storage.backend import Backend, SnapshotReader
+    from raftkv.server import Node
+    from raftkv.storage.backend import SnapshotReader
 
 _log = logging.getLogger(__name__)
 
@@ -41,33 +39,14 @@ SLOW_S: Final = 30.0
 SNAPSHOT_FAILED: Final = "failed to create snapshot"
 
 
-class Counters(Protocol):
-    backups: int
-    """Snapshots that clients have received in full."""
-    last_snapshot_s: float
-
-
 class SnapshotSender:
     """Shared by all Snapshot calls of a member."""
 
-    def __init__(
-        self,
-        backend: Backend,
-        applier: Applier,
-        durations: Histogram,
-        counters: Counters,
-        loop: asyncio.AbstractEventLoop,
-        linearizable: Linearizable,
-    ) -> None:
-        self._linearizable = linearizable
-        self.backend = backend
-        self._checks = SnapshotChecks(loop, backend)
-        self.applier = applier
-        self.durations = durations
-        self.counters = counters
-        self.loop = loop
-        self.sent: Final[Hook[[int]]] = Hook()
-        """With the size of a snapshot that a client has received in full."""
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.backend = node.backend
+        self.loop = node.loop
+        self._checks = SnapshotChecks(node.loop, node.backend)
         self.processes: Final = FairQueue(MAX_PROCESSES, MAX_WAITING, MAX_PER_CONNECTION)
         self.files: Final = FairQueue(MAX_FILES, MAX_WAITING, MAX_PER_CONNECTION)
         self._open: dict[SnapshotReader, asyncio.Task[Exception | None]] = {}
@@ -83,7 +62,7 @@ class SnapshotSender:
             elif call.metadata(ALLOW_STALE_KEY) == "true":
                 when_whole(self.loop, self.backend, call, begin)
             else:
-                self._linearizable(on_confirmed, call)
+                self._node.linearizable(on_confirmed, call)
 
         def on_confirmed(_call: Call, error: Exception | None) -> None:
             if call.cancelled:
@@ -91,7 +70,7 @@ class SnapshotSender:
             if error is None:
                 when_whole(self.loop, self.backend, call, begin)
             elif isinstance(error, LeaderChanged):
-                self._linearizable(on_confirmed, call)
+                self._node.linearizable(on_confirmed, call)
             else:
                 # Not UNAVAILABLE, which etcdctl would retry for ever without a word.
                 call.fail(Code.FAILED_PRECONDITION, TEXT_UNCONFIRMED)
@@ -134,16 +113,16 @@ class SnapshotSender:
 
     def send_blob(self, call: Call, blob: bytes, remaining_bytes: int) -> bool:
         """Returns whether the stream is still writable."""
-        version = self.applier.cluster_version
+        version = self._node.applier.cluster_version
         response = rpc_pb2.SnapshotResponse(remaining_bytes=max(remaining_bytes, 0), blob=blob, version=version)
         return call.send(response.SerializeToString())
 
     def _note_sent(self, started_s: float, size_bytes: int) -> None:
         took_s = perf_counter() - started_s
-        self.counters.backups += 1
-        self.counters.last_snapshot_s = time()
-        self.sent.emit(size_bytes)
-        self.durations.observe(took_s)
+        self._node.counters.backups += 1
+        self._node.counters.last_snapshot_s = time()
+        self._node.events.add("snapshot", f"sent a client a snapshot of {units.size(size_bytes)}")
+        self._node.durations.snapshot.observe(took_s)
         if took_s > SLOW_S:
             fields = {"took_s": round(took_s), "size_bytes": size_bytes}
             _log.warning("slow snapshot download kept the database from reusing free pages", extra={"kv": fields})

@@ -10,7 +10,7 @@ import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import COMPACTED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
@@ -24,12 +24,12 @@ from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
 from raftkv.rpc.agenda import Agenda
 from raftkv.rpc.codes import GO_NAMES, Code
-from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.state.auth import AuthError
-from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmptyError, watch_interval
+from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchRangeEmptyError, watch_interval
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
+    from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
     from raftkv.steps import Steps
@@ -47,34 +47,19 @@ _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 _REOPEN: Final = Status(Code.UNAVAILABLE, "raftkv: permissions have changed; create the watchers again")
 
 
-class Limiter(Protocol):
-    def delay_watcher(self, call: Call, on_admitted: Callable[[], None]) -> Callable[[], object] | None:
-        """See `RateLimiter.delay_watcher`."""
-
-
 class WatchService:
     """What the streams share."""
 
-    def __init__(
-        self,
-        context: ApiContext,
-        hub: WatchHub,
-        wake_hub: Callable[[], None],
-        progress_interval_s: Callable[[], float],
-        max_response_bytes: int,
-        limiter: Limiter | None = None,
-        max_watchers: int = 0,
-        max_queued_bytes: int = DEFAULT_LIMITS.max_queued_bytes,
-    ) -> None:
-        """`wake_hub`: let the hub deliver what its watchers have not seen yet. `max_response_bytes`: larger batches are
-        sent in fragments, to clients that ask for that. `limiter`: delays new watchers over the rate limit.
-        `max_watchers`, `max_queued_bytes`: for one connection."""
+    def __init__(self, context: ApiContext, limiter: RateLimiter | None) -> None:
+        """`limiter`: delays new watchers over the rate limit."""
+        node, config = context.node, context.node.config
         self.context = context
-        self.hub = hub
-        self.wake_hub = wake_hub
-        self.progress_interval_s = progress_interval_s
-        self.max_response_bytes = max_response_bytes
-        self.usage = PerConnection(lambda: WatchUsage(max_watchers, max_queued_bytes))
+        self.hub = node.hub
+        self.wake_hub = node.wake_watchers
+        self.progress_interval_s = node.progress_interval_s
+        self.max_response_bytes = config.max_recv_bytes
+        """Larger batches are sent in fragments, to clients that ask for that."""
+        self.usage = PerConnection(lambda: WatchUsage(config.max_watchers_per_connection, config.max_queue_bytes))
         self.limiter = limiter
         self.agenda: Agenda[WatchStream] = Agenda()
 
@@ -195,8 +180,12 @@ class WatchStream:
             return
         self._arrived_at = arrived_at
         kind = request.WhichOneof("request_union")
-        if kind is not None:  # etcd ignores an empty request too
-            _HANDLERS[kind](self, request)
+        if kind == "create_request":
+            self._create(request)
+        elif kind == "cancel_request":
+            self._cancel(request)
+        elif kind == "progress_request":  # etcd ignores an empty request too
+            self._report_progress()
 
     def _hold(self, message: bytes) -> None:
         if self._held is None:
@@ -367,7 +356,7 @@ class WatchStream:
         self._fragmented.discard(watch_id)
         self._progress.pop(watch_id, None)
 
-    def _report_progress(self, _request: rpc_pb2.WatchRequest) -> None:
+    def _report_progress(self) -> None:
         revision = self._hub.synced(self)
         is_due = revision is not None and not self._full
         self._owes_progress = not is_due and bool(self._ids) and (self._is_draining or self._owes_progress)
@@ -562,7 +551,7 @@ class WatchStream:
     def on_tick(self, now: float) -> None:
         """Send the progress notifications that are due, and rest until the next ones."""
         if self._owes_progress:
-            self._report_progress(rpc_pb2.WatchRequest())
+            self._report_progress()
         if not self._progress:
             self._next_progress = 0.0
         elif self._next_progress == 0.0:
@@ -592,10 +581,3 @@ def range_of(watcher: Watcher) -> tuple[bytes, bytes]:
 def _as_reason(status: Status) -> str:
     """A status as grpc-go prints it."""
     return f"rpc error: code = {GO_NAMES[status.code]} desc = {status.text}"
-
-
-_HANDLERS: Final[dict[str, Callable[[WatchStream, rpc_pb2.WatchRequest], None]]] = {
-    "create_request": WatchStream._create,  # noqa: SLF001 - the table belongs to the class
-    "cancel_request": WatchStream._cancel,  # noqa: SLF001 - the table belongs to the class
-    "progress_request": WatchStream._report_progress,  # noqa: SLF001 - the table belongs to the class
-}

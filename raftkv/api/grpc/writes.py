@@ -28,10 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from raftkv.api.context import ApiContext
-    from raftkv.api.grpc.long_read import ReadParts
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job
-    from raftkv.server.maintenance.quota import Quota
     from raftkv.state.apply import Result
 
 LONG_TXNS: Final = 2
@@ -41,22 +39,12 @@ SPACE_RETRY_S: Final = 0.1
 
 
 class Writes:
-    def __init__(
-        self,
-        context: ApiContext,
-        parts: ReadParts,
-        quota: Quota,
-        max_txn_ops: int,
-        may_wait: Callable[[int], bool] | None,
-    ) -> None:
-        """`may_wait`: whether writes of this total size may wait here. It bounds those that flow control does not hold
-        back, such as the gateway's."""
-        self._may_wait = may_wait
-        self._waiting_bytes = 0
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._parts = parts
-        self._quota = quota
-        self._max_txn_ops = max_txn_ops
+        self._node = context.node
+        self._store, self._backend = context.node.store, context.node.backend
+        self._quota = context.node.quota
+        self._waiting_bytes = 0
         self._long_txns = FairQueue(LONG_TXNS, MAX_WAITING_TXNS, slots_per_flow=1)
 
     def lacks_space(self, txn: rpc_pb2.TxnRequest, message: bytes) -> bool:
@@ -74,7 +62,7 @@ class Writes:
 
     def propose_with_key(self, call: Call, kind: int, message: bytes, key: bytes, operations: int = 1) -> None:
         """For a write that returns one key at most. Writes in flight may give that key a value like its own."""
-        size_bytes = max(newest_bytes(self._parts.store, self._parts.backend.read(), key), len(message))
+        size_bytes = max(newest_bytes(self._store, self._backend.read(), key), len(message))
         if size_bytes <= LARGE_BYTES:
             self._context.propose(call, kind, message, operations=operations)
         else:
@@ -100,8 +88,10 @@ class Writes:
         self._start(call, message, self._long_txn(call, message))
 
     def _start(self, call: Call, message: bytes, job: Job) -> None:
-        if self._may_wait is None or self._may_wait(self._waiting_bytes + len(message)):
-            start_unary(self._parts.scheduler, call, self._counted(len(message), job))
+        """With a leader, waiting writes soon get their turn, so none is rejected. Without one, this bounds those that
+        flow control does not hold back, such as the gateway's."""
+        if self._node.leader_id or self._waiting_bytes + len(message) <= self._node.config.max_queue_bytes:
+            start_unary(self._node.scheduler, call, self._counted(len(message), job))
         else:
             HITS.add(Limit.WRITE_BYTES)
             reject(call, errors.TOO_MANY_REQUESTS)
@@ -123,7 +113,7 @@ class Writes:
                 self._context.reject_no_space(call)
                 return
             summary = TxnSummary()
-            yield from summary.check(txn, self._max_txn_ops)
+            yield from summary.check(txn, self._node.config.max_txn_ops)
             if summary.error is not None:
                 reject(call, summary.error)
                 return
@@ -143,7 +133,7 @@ class Writes:
         self, call: Call, kind: int, message: bytes, txn: rpc_pb2.TxnRequest, summary: TxnSummary
     ) -> Generator[Signal | float | None, None, int | None]:
         """Returns the size of the response, or None after rejecting the call. Raises TooManyRanges."""
-        store, read = self._parts.store, self._parts.backend.read
+        store, read = self._store, self._backend.read
         if summary.scans and (yield from scans_too_much(store, read, txn)):
             reject(call, errors.TXN_SCANS_TOO_MUCH)
             return None
@@ -153,7 +143,7 @@ class Writes:
             yield from called_back(partial(self._context.authorise_write, call, kind, message))
         if not summary.returned_keys:
             return 0
-        size = ResponseSize(store, read, self._parts.budget.max_txn_bytes(can_wait=True), MAX_REPLY_BYTES)
+        size = ResponseSize(store, read, self._node.list_budget.max_txn_bytes(can_wait=True), MAX_REPLY_BYTES)
         return (yield from size.of_txn(txn))
 
     def _propose(self, call: Call, kind: int, message: bytes, summary: TxnSummary, size_bytes: int) -> Job:
@@ -165,7 +155,7 @@ class Writes:
             yield from self._propose_large(call, kind, message, summary.operations, size_bytes)
 
     def _propose_large(self, call: Call, kind: int, message: bytes, operations: int, size_bytes: int) -> Job:
-        share = self._parts.budget.promise(size_bytes, call.flow)
+        share = self._node.list_budget.promise(size_bytes, call.flow)
         try:
             yield from wait_for(share)
         except GeneratorExit:

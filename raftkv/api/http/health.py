@@ -18,15 +18,8 @@ from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import CORRUPT
 
 if TYPE_CHECKING:
-    import asyncio
-
-    from raftkv.api.context import Member
     from raftkv.api.http.request import Page, Request
-    from raftkv.server.callbacks import Linearizable
-    from raftkv.server.conditions import Conditions
-    from raftkv.state.apply import Alarms
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.server import Node
 
 _log = logging.getLogger(__name__)
 
@@ -55,26 +48,9 @@ class CheckCount:
 
 
 class HealthPages:
-    def __init__(
-        self,
-        member: Member,
-        alarms: Alarms,
-        store: Store,
-        backend: Backend,
-        linearizable: Linearizable,
-        loop: asyncio.AbstractEventLoop,
-        timeout_s: float,
-        conditions: Conditions,
-    ) -> None:
-        """`timeout_s`: how long a read may take."""
-        self._conditions = conditions
-        self._member = member
-        self._alarms = alarms
-        self._store = store
-        self._backend = backend
-        self._linearizable = linearizable
-        self._loop = loop
-        self._timeout_s = timeout_s
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._conditions = node.conditions
         self._checks: Mapping[str, Mapping[str, Check]] = {
             "/livez": {"serializable_read": self._serializable_read},
             "/readyz": {
@@ -105,7 +81,7 @@ class HealthPages:
     def _health(self, request: Request) -> None:
         """As in etcd: check for alarms, then for a leader, then try a read."""
         excluded = set(request.query.get("exclude", ()))
-        for _, alarm in self._alarms.active():
+        for _, alarm in self._node.alarms.active():
             name = rpc_pb2.AlarmType.Name(alarm)  # type: ignore[arg-type]
             if name not in excluded:
                 self._respond_health(request, f"ALARM {name}")
@@ -113,7 +89,7 @@ class HealthPages:
         report = partial(self._respond_read_health, request)
         if request.query.get("serializable", [""])[0] == "true":
             self._serializable_read(report)
-        elif not self._member.leader_id and self._conditions.allowed.streams:
+        elif not self._node.leader_id and self._conditions.allowed.streams:
             self._respond_health(request, "RAFT NO LEADER")
         else:
             self._linearizable_read(report)
@@ -161,7 +137,7 @@ class HealthPages:
     def _data_corruption(self, report: Report) -> None:
         """Fails while the CORRUPT alarm is active, or this member rejects calls because its data is in doubt."""
         in_doubt = self._conditions.why_not(lambda allowed: allowed.data)
-        report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else in_doubt)
+        report("alarm activated: CORRUPT" if self._node.alarms.active(CORRUPT) else in_doubt)
 
     def _serializable_read(self, report: Report) -> None:
         """Fails on a stalled disk, as in etcd. Here the read itself would succeed, from the page cache."""
@@ -169,7 +145,7 @@ class HealthPages:
             report(reason)
             return
         try:
-            self._store.get(self._backend.read(), b"health")
+            self._node.store.get(self._node.backend.read(), b"health")
         except Exception as failure:  # any error is what the probe has to report
             report(str(failure) or type(failure).__name__)
         else:
@@ -195,11 +171,13 @@ class HealthPages:
             else:
                 self._serializable_read(report)
 
-        timer = self._loop.call_later(self._timeout_s, on_confirmed, waiting, RequestTimedOut())
-        self._linearizable(on_confirmed, waiting)
+        timer = self._node.loop.call_later(
+            self._node.config.request_timeout_s, on_confirmed, waiting, RequestTimedOut()
+        )
+        self._node.linearizable(on_confirmed, waiting)
 
     def _non_learner(self, report: Report) -> None:
-        report("not supported for learner" if self._member.is_learner else "")
+        report("not supported for learner" if self._node.is_learner else "")
 
 
 class _Waiting:

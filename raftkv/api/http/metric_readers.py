@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import status_of
-from raftkv.api.grpc.status import NO_QUOTA
+from raftkv.api.grpc.status import reported_quota_bytes
 from raftkv.api.http.offline import repair_readers, serving_readers
 from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
@@ -134,9 +134,7 @@ def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
         "etcd_server_read_indexes_failed_total": lambda: node.reads.failed,
         "etcd_server_snapshot_apply_in_progress_total": lambda: int(installer.installing),
         "etcd_server_apply_duration_seconds": lambda: ((("Batch", "true", "v3"), node.durations.apply),),
-        "etcd_server_quota_backend_bytes": lambda: (
-            NO_QUOTA if config.quota_backend_bytes is None else config.quota_backend_bytes
-        ),
+        "etcd_server_quota_backend_bytes": lambda: reported_quota_bytes(node),
         "etcd_server_version": lambda: (((ETCD_VERSION,), 1),),
         "etcd_server_id": lambda: (((f"{node.member_id:x}",), 1),),
         "etcd_server_feature_enabled": lambda: ((labels, int(config.feature_gates[name])) for labels, name in gates),

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.api.gateway.gateway import PREFIXES
 from raftkv.api.http import debug_vars, member_page
-from raftkv.api.http.health import HealthPages
 from raftkv.api.http.request import JSON, TEXT, Request, not_found
 from raftkv.rpc.http_guard import Guard
 from raftkv.version import ETCD_VERSION
@@ -26,13 +25,6 @@ if TYPE_CHECKING:
 
 MAX_QUERY_CHARS: Final = 2048
 _LONG_QUERY: Final = f"The query of a URL may have at most {MAX_QUERY_CHARS} characters.\n".encode()
-
-
-def health_pages(node: Node) -> HealthPages:
-    timeout_s = node.config.request_timeout_s
-    return HealthPages(
-        node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s, node.conditions
-    )
 
 
 class Pages:

@@ -17,11 +17,9 @@ from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, Spawn
+    from raftkv.api.context import ApiContext
     from raftkv.api.inspect.relay import Relay
-    from raftkv.config.model import AuditConfig
     from raftkv.rpc.service import Call
-    from raftkv.state.membership import Members
 
 AUTHORS: Final = "Authors"
 TIMEOUT_S: Final = 20.0
@@ -35,22 +33,13 @@ _BUSY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many audit log searches in p
 
 
 class Authors:
-    def __init__(
-        self,
-        context: ApiContext,
-        own_id: int,
-        members: Members,
-        relay: Relay,
-        config: AuditConfig | None,
-        spawn: Spawn,
-    ) -> None:
+    def __init__(self, context: ApiContext, relay: Relay) -> None:
         self._context = context
-        self._own_id = own_id
-        self._members = members
+        self._node = context.node
         self._relay = relay
         self._query_member = relay.relayed(AUTHORS, self.own_authors, TIMEOUT_S)
+        config = context.node.config.audit
         self._file = config.file if config is not None and config.file != STDOUT else None
-        self._spawn = spawn
         self._searches = FairQueue(MAX_SEARCHES, MAX_WAITING, slots_per_flow=1)
 
     def own_authors(self, call: Call, request: inspect_pb2.AuthorsRequest, _message: bytes) -> None:
@@ -58,10 +47,10 @@ class Authors:
         if len(request.revisions) > MAX_REVISIONS:
             reject(call, _TOO_MANY_REVISIONS)
         elif self._file is None:
-            name = next((each.name for each in self._members if each.id == self._own_id), "")
+            name = next((each.name for each in self._node.members if each.id == self._node.member_id), "")
             self._reply(call, inspect_pb2.AuthorsResponse(without_log=[name]))
         else:
-            self._spawn(self._search(call, request, self._file))
+            self._node.spawn(self._search(call, request, self._file))
 
     async def _search(self, call: Call, request: inspect_pb2.AuthorsRequest, file: str) -> None:
         # Imported lazily, because few members need it.
@@ -92,7 +81,7 @@ class Authors:
         if request.member_id:
             self._query_member(call, request, message)
             return
-        members = [(each.id, each.name) for each in self._members]
+        members = [(each.id, each.name) for each in self._node.members]
         merged = inspect_pb2.AuthorsResponse()
         missing = {member_id for member_id, _ in members}
         on_response = partial(self._on_response, call, merged, missing)
@@ -100,7 +89,7 @@ class Authors:
             own = inspect_pb2.AuthorsRequest()
             own.CopyFrom(request)
             own.member_id = member_id
-            if member_id == self._own_id:
+            if member_id == self._node.member_id:
                 self.own_authors(_Merged(call, partial(on_response, (member_id, name))), own, b"")
             else:
                 body = own.SerializeToString()

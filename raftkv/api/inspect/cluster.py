@@ -9,6 +9,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, reject
+from raftkv.api.grpc.status import status_response
+from raftkv.api.http.member_page import describe
+from raftkv.api.inspect.settings import redacted_response
 from raftkv.display import units
 from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
@@ -33,13 +36,12 @@ from raftkv.observability.health.view import REPAIRING, ClusterView, MemberView,
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.repair import history
-from raftkv.server.timeline.events import Events, merged
+from raftkv.server.timeline.events import merged
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.api.inspect.relay import Relay
     from raftkv.rpc.service import Call
-    from raftkv.state.membership import Members
 
 _log = logging.getLogger(__name__)
 
@@ -85,30 +87,11 @@ MetricsExcerpt: TypeAlias = "Callable[[Iterable[str]], str]"
 
 
 class ClusterCheck:
-    def __init__(
-        self,
-        context: ApiContext,
-        own_id: int,
-        cluster_id: int,
-        members: Members,
-        relay: Relay,
-        status: Callable[[], bytes],
-        page: Callable[[], dict[str, Any]],
-        settings: Callable[[], bytes],
-        metrics: MetricsExcerpt,
-        events: Events,
-    ) -> None:
-        """`status`: a StatusResponse. `page`: /raftkv/member. `settings`: a SettingsResponse."""
+    def __init__(self, context: ApiContext, relay: Relay, metrics: MetricsExcerpt) -> None:
         self._context = context
-        self._own_id = own_id
-        self._cluster_id = cluster_id
-        self._members = members
+        self._node = context.node
         self._relay = relay
-        self._status = status
-        self._page = page
-        self._settings = settings
         self._metrics = metrics
-        self._events = events
         self._waiting: list[Call] = []
         self._response = b""
         self._cached_at_s = float("-inf")
@@ -120,11 +103,11 @@ class ClusterCheck:
 
     def _local_report(self) -> bytes:
         return peer_pb2.ReportResponse(
-            status=self._status(),
+            status=status_response(self._context),
             metrics=self._metrics(FAMILIES),
-            page=json.dumps(self._page()),
-            settings=self._settings(),
-            events=self._events.all(),
+            page=json.dumps(describe(self._node)),
+            settings=redacted_response(self._context),
+            events=self._node.events.all(),
         ).SerializeToString()
 
     # --- all members --------------------------------------------------------------------------------------------------
@@ -138,9 +121,9 @@ class ClusterCheck:
             return
         local_report = self._local_report()
         self._waiting.append(call)
-        collector = Collector(self._cluster_id, (each.to_message() for each in self._members))
+        collector = Collector(self._node.cluster_id, (each.to_message() for each in self._node.members))
         for member in collector.pending:
-            if self._own_id == member.ID:
+            if self._node.member_id == member.ID:
                 self._on_report((collector, member), Code.OK, "", local_report)
             else:
                 self._relay.ask(member.ID, REPORT, b"", self._on_report, (collector, member))
@@ -196,7 +179,7 @@ class ClusterCheck:
     def _caller(self, view: ClusterView) -> Caller:
         """How a console user connects to this member from a shell."""
         login = ("--user=root",) if self._context.auth.enabled else ()
-        local = view.member(self._own_id)
+        local = view.member(self._node.member_id)
         own = local.info if local else rpc_pb2.Member()
         if supervisor_of(view).kind == COMPOSE:  # the container's environment has the address and the certificates
             return Caller(flags=login, service=own.name)

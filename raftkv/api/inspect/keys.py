@@ -21,14 +21,10 @@ from raftkv.state.mvcc.records import event_at, revisions_of
 from raftkv.storage.backend.schema import unpack_revision
 
 if TYPE_CHECKING:
-    import asyncio
-
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Job, Scheduler
-    from raftkv.state.mvcc import Store
+    from raftkv.scheduler import Job
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend
 
 CHANGES: Final = 100
 MAX_CHANGES: Final = 1000
@@ -43,20 +39,15 @@ _SALT: Final = token_bytes(16)
 
 
 class Keys:
-    def __init__(
-        self, context: ApiContext, store: Store, backend: Backend, scheduler: Scheduler, loop: asyncio.AbstractEventLoop
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._store = store
-        self._backend = backend
-        self._scheduler = scheduler
-        self._loop = loop
+        self._node = context.node
         self._decoder = FairQueue(1, MAX_WAITING_VALUES)
         """One thread at a time: decoding competes with the event loop for the GIL."""
 
     def _when_allowed(self, call: Call, key: bytes, job: Job) -> None:
         """The same permission as for a Range."""
-        auth, start = self._context.auth, partial(start_inspection, self._scheduler, call)
+        auth, start = self._context.auth, partial(start_inspection, self._context, call)
         self._context.authorise(call, lambda identity: auth.check_read(identity, key), start, job)
 
     # --- Changes ------------------------------------------------------------------------------------------------------
@@ -70,8 +61,8 @@ class Keys:
 
     def _changes(self, call: Call, key: bytes, limit: int) -> Steps[None]:
         found = inspect_pb2.ChangesResponse()
-        compacted = max(0, self._store.compacted_revision)
-        revisions = revisions_of(self._backend.read(), self._backend.tables, key, compacted)
+        compacted = max(0, self._node.store.compacted_revision)
+        revisions = revisions_of(self._node.backend.read(), self._node.backend.tables, key, compacted)
         wanted = [revision for revision, _ in zip(revisions, range(limit + 1), strict=False)]
         found.more = len(wanted) > limit
         read_bytes = 0
@@ -79,7 +70,7 @@ class Keys:
             if read_bytes >= BYTES_PER_STEP:
                 read_bytes = 0
                 yield
-            txn, tables = self._backend.read(), self._backend.tables  # the store may have been reopened
+            txn, tables = self._node.backend.read(), self._node.backend.tables  # the store may have been reopened
             if tables.events.get(txn, revision) is None:
                 break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
@@ -114,12 +105,12 @@ class Keys:
                 reject(call, TOO_MANY_REQUESTS)
 
     def _decode_value(self, call: Call, request: inspect_pb2.ValueRequest, held: ExitStack) -> Job:
-        store = self._store
+        store = self._node.store
         revision = request.revision if request.revision > 0 else store.current_revision
         # A compaction keeps the newest change before it, and `changes` shows that. It is read as of the compaction.
         as_of = max(revision, store.compacted_revision)
         store.check_readable(as_of)
-        encoded_kv = store.encoded_kv_at(self._backend.read(), request.key, as_of)
+        encoded_kv = store.encoded_kv_at(self._node.backend.read(), request.key, as_of)
         kv = None if encoded_kv is None else kv_pb2.Event.FromString(encoded_kv).kv
         if kv is None or kv.mod_revision > revision:
             store.check_readable(revision)
@@ -128,7 +119,7 @@ class Keys:
             reply_if_permitted(self._context, call, response.SerializeToString())
             return
         # Large objects take many milliseconds, so a thread decodes them.
-        decoding = self._loop.run_in_executor(None, _decoded, kv, request.show_secrets)
+        decoding = self._node.loop.run_in_executor(None, _decoded, kv, request.show_secrets)
         slot = held.pop_all()  # the thread keeps it, even if the call is cancelled
         decoding.add_done_callback(lambda _: slot.close())
         yield from called_back(decoding.add_done_callback)

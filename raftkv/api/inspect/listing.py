@@ -22,10 +22,8 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job
     from raftkv.state.auth import Identity
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
 
 CHILDREN: Final = 500
 MAX_CHILDREN: Final = 5000
@@ -37,11 +35,9 @@ _NO_TEXT: Final = Status(Code.INVALID_ARGUMENT, "the text to search for is empty
 
 
 class Listing:
-    def __init__(self, context: ApiContext, store: Store, backend: Backend, scheduler: Scheduler) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._store = store
-        self._backend = backend
-        self._scheduler = scheduler
+        self._node = context.node
         self._measuring = FairQueue(MAX_MEASURING, MAX_WAITING, 1)
 
     def _readable(self, identity: Identity) -> list[Interval]:
@@ -61,7 +57,7 @@ class Listing:
                 raise PermissionDenied
 
         def start(call: Call) -> None:
-            start_inspection(self._scheduler, call, job(self._readable(self._context.identity(call))))
+            start_inspection(self._context, call, job(self._readable(self._context.identity(call))))
 
         authorise = self._context.authorise_up_to_date if linearizable else self._context.authorise
         authorise(call, check, start, call)
@@ -73,14 +69,14 @@ class Listing:
     def _children(
         self, call: Call, request: inspect_pb2.ChildrenRequest, keys: Interval, readable: list[Interval]
     ) -> Job:
-        store, prefix, limit, rest = self._store, request.prefix, _limit(request.limit), None
+        store, prefix, limit, rest = self._node.store, request.prefix, _limit(request.limit), None
         response = inspect_pb2.ChildrenResponse()
         if request.measure or request.largest_first:
             with (yield from self._measuring.wait(call)) as ticket:
                 if not ticket.has_slot:
                     reject(call, TOO_MANY_REQUESTS)
                     return
-                with closing(self._backend.pin()) as pin:
+                with closing(self._node.backend.pin()) as pin:
                     if request.largest_first:
                         largest = yield from largest_children(store, pin.txn, prefix, limit, readable)
                         found, response.count, response.stored_bytes = largest
@@ -89,7 +85,9 @@ class Listing:
                             store, pin.txn, prefix, request.start, limit, readable
                         )
         else:
-            found, rest = yield from list_children(store, self._backend.read, prefix, request.start, limit, readable)
+            found, rest = yield from list_children(
+                store, self._node.backend.read, prefix, request.start, limit, readable
+            )
         response.next = rest or b""
         for start, end in islice(within(readable, *keys), MAX_RANGES):
             if (start, end) != keys:
@@ -108,7 +106,7 @@ class Listing:
     def _find(self, call: Call, request: inspect_pb2.FindRequest, readable: list[Interval]) -> Job:
         where, limit = (request.start, request.end or None), _limit(request.limit)
         found, rest, searched = yield from find_keys(
-            self._store, self._backend.read, request.text, where, limit, readable
+            self._node.store, self._node.backend.read, request.text, where, limit, readable
         )
         response = inspect_pb2.FindResponse(keys=map(_message_of, found), next=rest or b"", searched=searched)
         reply_if_permitted(self._context, call, response.SerializeToString())

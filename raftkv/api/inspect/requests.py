@@ -7,18 +7,15 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.errors import Status, reject
 from raftkv.api.inspect.task import start_inspection
 from raftkv.api.inspect.usage import NO_DEPTH
-from raftkv.api.traffic import BYTES, COUNTERS, MESSAGES, OTHER_CLIENTS, Tally, Traffic, Who
+from raftkv.api.traffic import BYTES, COUNTERS, MESSAGES, OTHER_CLIENTS, Tally, Who
 from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import inspect_pb2
 from raftkv.prefix_tree import PrefixTree, by_share
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    import asyncio
-
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Scheduler
     from raftkv.steps import Steps
 
 MAX_TALLIES: Final = 16
@@ -38,13 +35,10 @@ _TOO_MANY: Final = Status(
 class Requests:
     """The handler of Inspect.Requests."""
 
-    def __init__(
-        self, context: ApiContext, traffic: Traffic, loop: asyncio.AbstractEventLoop, scheduler: Scheduler
-    ) -> None:
+    def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._tallies = traffic.tallies
-        self._loop = loop
-        self._scheduler = scheduler
+        self._node = context.node
+        self._tallies = context.traffic.tallies
         self._slots = FairQueue(MAX_TALLIES, 0, MAX_TALLIES_PER_CONNECTION)
 
     def requests(self, call: Call, request: inspect_pb2.RequestsRequest, _message: bytes) -> None:
@@ -58,7 +52,7 @@ class Requests:
         else:
             tally = Tally(depth)
             self._tallies.append(tally)
-            timer = self._loop.call_later(seconds, self._respond, call, tally, ticket, self._loop.time())
+            timer = self._node.loop.call_later(seconds, self._respond, call, tally, ticket, self._node.loop.time())
 
             def cancel() -> None:
                 timer.cancel()
@@ -73,7 +67,7 @@ class Requests:
 
     def _respond(self, call: Call, tally: Tally, ticket: Ticket, since_s: float) -> None:
         self._stop(tally, ticket)
-        start_inspection(self._scheduler, call, self._report(call, tally, self._loop.time() - since_s))
+        start_inspection(self._context, call, self._report(call, tally, self._node.loop.time() - since_s))
 
     def _report(self, call: Call, tally: Tally, seconds: float) -> Steps[None]:
         response = inspect_pb2.RequestsResponse(seconds=seconds)

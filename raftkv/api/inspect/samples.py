@@ -11,23 +11,16 @@ from raftkv.server.timeline.samples import INTERVAL_S, Sample
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Scheduler
-    from raftkv.server.timeline.samples import Samples
     from raftkv.steps import Steps
 
 
-class RecentSamples:
-    def __init__(self, context: ApiContext, samples: Samples, scheduler: Scheduler) -> None:
-        self._context = context
-        self._samples = samples
-        self._scheduler = scheduler
+def samples(context: ApiContext, call: Call, request: inspect_pb2.SamplesRequest, _message: bytes) -> None:
+    start_inspection(context, call, _respond(context, call, request.after))
 
-    def samples(self, call: Call, request: inspect_pb2.SamplesRequest, _message: bytes) -> None:
-        start_inspection(self._scheduler, call, self._respond(call, request.after))
 
-    def _respond(self, call: Call, after_s: int) -> Steps[None]:
-        response = inspect_pb2.SamplesResponse(interval_s=INTERVAL_S)
-        for name, column in zip(Sample._fields, zip(*self._samples.after(after_s), strict=True), strict=False):
-            getattr(response, name).extend(column)
-        yield
-        call.reply(self._context.header_now() + response.SerializeToString())
+def _respond(context: ApiContext, call: Call, after_s: int) -> Steps[None]:
+    response = inspect_pb2.SamplesResponse(interval_s=INTERVAL_S)
+    for name, column in zip(Sample._fields, zip(*context.node.samples.after(after_s), strict=True), strict=False):
+        getattr(response, name).extend(column)
+    yield
+    call.reply(context.header_now() + response.SerializeToString())

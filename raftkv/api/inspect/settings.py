@@ -14,28 +14,27 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
 
 
-class Settings:
-    def __init__(self, context: ApiContext, shared: Mapping[str, str]) -> None:
-        self._context = context
-        self._shared = shared
+def settings(context: ApiContext, call: Call, _request: inspect_pb2.SettingsRequest, _message: bytes) -> None:
+    shared = context.node.config.shared
+    call.reply(_response(context, shared) if _is_root(context, call) else redacted_response(context))
 
-    def settings(self, call: Call, _request: inspect_pb2.SettingsRequest, _message: bytes) -> None:
-        call.reply(self._response(self._shared) if self._is_root(call) else self.redacted_response())
 
-    def redacted_response(self) -> bytes:
-        return self._response(redacted(self._shared))
+def redacted_response(context: ApiContext) -> bytes:
+    return _response(context, redacted(context.node.config.shared))
 
-    def _is_root(self, call: Call) -> bool:
-        """Without authentication no caller is root, so paths are never revealed."""
-        auth = self._context.auth
-        if not auth.enabled:
-            return False
-        try:
-            auth.check_root(call.identity)
-        except AuthError:
-            return False
-        return True
 
-    def _response(self, settings: Mapping[str, str]) -> bytes:
-        listed = (inspect_pb2.Setting(name=name, value=value) for name, value in settings.items())
-        return self._context.header_now() + inspect_pb2.SettingsResponse(settings=listed).SerializeToString()
+def _is_root(context: ApiContext, call: Call) -> bool:
+    """Without authentication no caller is root, so paths are never revealed."""
+    auth = context.auth
+    if not auth.enabled:
+        return False
+    try:
+        auth.check_root(call.identity)
+    except AuthError:
+        return False
+    return True
+
+
+def _response(context: ApiContext, values: Mapping[str, str]) -> bytes:
+    listed = (inspect_pb2.Setting(name=name, value=value) for name, value in values.items())
+    return context.header_now() + inspect_pb2.SettingsResponse(settings=listed).SerializeToString()

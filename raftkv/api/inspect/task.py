@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job
     from raftkv.steps import Steps
 
 Item = TypeVar("Item")
@@ -26,9 +26,9 @@ _ITEM_COST_BYTES: Final = 1024
 _FAILED: Final = "inspect request failed (see the member's logs)"
 
 
-def start_inspection(scheduler: Scheduler, call: Call, job: Job) -> None:
+def start_inspection(context: ApiContext, call: Call, job: Job) -> None:
     """`job` sends the response."""
-    start_unary(scheduler, call, _guarded(call, job))
+    start_unary(context.node.scheduler, call, _guarded(call, job))
 
 
 def reply_if_permitted(context: ApiContext, call: Call, body: bytes) -> None:

@@ -17,10 +17,7 @@ from raftkv.state.mvcc.usage import count_usage
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Scheduler
-    from raftkv.state.mvcc import Store
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
 _NO_MEASURE: Final = Status(Code.INVALID_ARGUMENT, "the measure must be BYTES, KEYS or REVISIONS")
@@ -29,36 +26,30 @@ _COUNTERS: Final = 3
 """In the order of UsageRequest.Measure."""
 
 
-class Usage:
-    def __init__(self, context: ApiContext, store: Store, backend: Backend, scheduler: Scheduler) -> None:
-        self._context = context
-        self._store = store
-        self._backend = backend
-        self._scheduler = scheduler
+def usage(context: ApiContext, call: Call, request: inspect_pb2.UsageRequest, _message: bytes) -> None:
+    if request.depth < 1:
+        reject(call, NO_DEPTH)
+    elif not 0 <= request.measure < _COUNTERS:
+        reject(call, _NO_MEASURE)
+    else:
+        start_inspection(context, call, _count(context, call, request))
 
-    def usage(self, call: Call, request: inspect_pb2.UsageRequest, _message: bytes) -> None:
-        if request.depth < 1:
-            reject(call, NO_DEPTH)
-        elif not 0 <= request.measure < _COUNTERS:
-            reject(call, _NO_MEASURE)
-        else:
-            start_inspection(self._scheduler, call, self._count(call, request))
 
-    def _count(self, call: Call, request: inspect_pb2.UsageRequest) -> Steps[None]:
-        header = self._context.header_now()
-        quotas = [
-            quota_message(each)
-            for each in self._store.all_quotas
-            if each.prefix.startswith(request.prefix) or request.prefix.startswith(each.prefix)
-        ]
-        limit = min(request.limit, MAX_PREFIXES) if request.limit > 0 else MAX_PREFIXES
-        tree = PrefixTree(request.prefix, _COUNTERS, limit, itemgetter(request.measure))
-        with closing(self._backend.pin()) as pin:
-            tables, compacted = self._backend.tables, self._store.compacted_revision
-            yield from count_usage(pin.txn, tables, request.prefix, request.depth, compacted, tree)
-        body = yield from encode_in_steps((yield from tree.rows()), _encode)
-        rest = inspect_pb2.UsageResponse(quotas=quotas, rolled_up=tree.rolled_up)
-        call.reply(header + body + rest.SerializeToString())
+def _count(context: ApiContext, call: Call, request: inspect_pb2.UsageRequest) -> Steps[None]:
+    header = context.header_now()
+    quotas = [
+        quota_message(each)
+        for each in context.node.store.all_quotas
+        if each.prefix.startswith(request.prefix) or request.prefix.startswith(each.prefix)
+    ]
+    limit = min(request.limit, MAX_PREFIXES) if request.limit > 0 else MAX_PREFIXES
+    tree = PrefixTree(request.prefix, _COUNTERS, limit, itemgetter(request.measure))
+    with closing(context.node.backend.pin()) as pin:
+        tables, compacted = context.node.backend.tables, context.node.store.compacted_revision
+        yield from count_usage(pin.txn, tables, request.prefix, request.depth, compacted, tree)
+    body = yield from encode_in_steps((yield from tree.rows()), _encode)
+    rest = inspect_pb2.UsageResponse(quotas=quotas, rolled_up=tree.rolled_up)
+    call.reply(header + body + rest.SerializeToString())
 
 
 def _encode(row: Counted) -> bytes:

@@ -13,41 +13,34 @@ from raftkv.pb import inspect_pb2
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.scheduler import Scheduler
-    from raftkv.state.mvcc.watch import Watcher, WatchHub
+    from raftkv.state.mvcc.watch import Watcher
     from raftkv.steps import Steps
 
 WATCHERS_PER_STEP: Final = 1000
 
 
-class Watchers:
-    def __init__(self, context: ApiContext, hub: WatchHub, scheduler: Scheduler) -> None:
-        self._context = context
-        self._hub = hub
-        self._scheduler = scheduler
+def watchers(context: ApiContext, call: Call, request: inspect_pb2.WatchersRequest, _message: bytes) -> None:
+    start_inspection(context, call, _search(context, call, request.limit))
 
-    def watchers(self, call: Call, request: inspect_pb2.WatchersRequest, _message: bytes) -> None:
-        start_inspection(self._scheduler, call, self._search(call, request.limit))
 
-    def _search(self, call: Call, limit: int) -> Steps[None]:
-        found: list[tuple[tuple[int, int], Call, Watcher]] = []
-        for client, watcher in self._all():
-            found.append(((self._hub.revisions_behind(watcher), client.queued_bytes), client, watcher))
-            if len(found) % WATCHERS_PER_STEP == 0:
-                yield
-        found.sort(key=itemgetter(0), reverse=True)
-        body = yield from encode_in_steps(found[:limit] if limit > 0 else found, _encode)
-        call.reply(
-            self._context.header_now() + inspect_pb2.WatchersResponse(count=len(found)).SerializeToString() + body
-        )
+def _search(context: ApiContext, call: Call, limit: int) -> Steps[None]:
+    found: list[tuple[tuple[int, int], Call, Watcher]] = []
+    for client, watcher in _all(context):
+        found.append(((context.node.hub.revisions_behind(watcher), client.queued_bytes), client, watcher))
+        if len(found) % WATCHERS_PER_STEP == 0:
+            yield
+    found.sort(key=itemgetter(0), reverse=True)
+    body = yield from encode_in_steps(found[:limit] if limit > 0 else found, _encode)
+    call.reply(context.header_now() + inspect_pb2.WatchersResponse(count=len(found)).SerializeToString() + body)
 
-    def _all(self) -> Iterator[tuple[Call, Watcher]]:
-        """Clients' watchers only. Waiting Lock and Election calls have internal ones."""
-        for stream in self._hub.streams():
-            if isinstance(stream.sink, WatchStream):
-                for watcher in list(stream.watchers):
-                    if watcher in stream.watchers:
-                        yield stream.sink.call, watcher
+
+def _all(context: ApiContext) -> Iterator[tuple[Call, Watcher]]:
+    """Clients' watchers only. Waiting Lock and Election calls have internal ones."""
+    for stream in context.node.hub.streams():
+        if isinstance(stream.sink, WatchStream):
+            for watcher in list(stream.watchers):
+                if watcher in stream.watchers:
+                    yield stream.sink.call, watcher
 
 
 def _encode(found: tuple[tuple[int, int], Call, Watcher]) -> bytes:

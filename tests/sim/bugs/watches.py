@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.api.grpc import watch
 from raftkv.api.grpc.watch import NO_WATCH_ID, WatchStream
 from raftkv.pb import rpc_pb2
 from raftkv.state.mvcc import compaction
@@ -39,10 +38,10 @@ def event_lost_on_reconnect() -> Iterator[Replacement]:
 
 @bug("progress notifications are sent to unsynced watchers", workloads="watch", faults="kill")
 def progress_too_early() -> Iterator[Replacement]:
-    def report(stream: WatchStream, _request: rpc_pb2.WatchRequest) -> None:
+    def report(stream: WatchStream) -> None:
         stream._send(stream._context.header(stream._hub.revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
 
-    yield watch, "_HANDLERS", {**watch._HANDLERS, "progress_request": report}
+    yield WatchStream, "_report_progress", report
 
 
 @bug("each part of a catch-up names the newest revision", workloads="watch", faults="kill")

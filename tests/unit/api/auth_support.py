@@ -14,15 +14,13 @@ from raftkv.api.grpc.downgrade import Downgrade
 from raftkv.api.grpc.hash import Hashes
 from raftkv.api.grpc.maintenance import Maintenance
 from raftkv.api.grpc.snapshot import Snapshots
-from raftkv.api.grpc.snapshot_sender import SnapshotSender
-from raftkv.api.grpc.status import Status
-from raftkv.api.grpc.watch import WatchService
+from raftkv.api.grpc.status import status
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind, Response, encode_as_user
 from raftkv.state.auth import Identity, InvalidAuthToken
 from tests.support.fakes import FakeCall
-from tests.unit.api.support import FakeNode, Lazy, raw
+from tests.unit.api.support import FakeNode, raw
 
 EMPTY = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
 DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
@@ -75,29 +73,20 @@ class Guarded:
         self.node.leader_calls = SimpleNamespace(call=lambda *call, **_: self.forwarded.append(call))
         self.node.now = lambda: 1.0
         self.context = context = node.context()
-        lazy = partial(Lazy, node)
-        watch = WatchService(context, node.hub, node.wake_watchers, node.progress_interval_s, 300)
         services = (
             node.kv(context),
-            watch,
+            node.watches(context, max_response_bytes=300),
             node.leases(context),
-            Cluster(context, node.members, lazy("reconfiguration"), lazy("leader_calls")),
-            Status(
-                context, node, lazy("raft_status"), node.applier, node.backend, lazy("alarms"), node.space, None, str
-            ),
-            Maintenance(context, lazy("defragment"), lazy("leadership"), lazy("spawn"), node.now),
-            Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
-            Snapshots(
-                SnapshotSender(
-                    node.backend, node.applier, node.durations.snapshot, node.counters, lazy("loop"), node.linearizable
-                ),
-                node.store,
-            ),
-            Downgrade(context, node.applier, lazy("linearizable")),
-            Auth(context, lazy("authenticator"), lazy("spawn")),
+            Cluster(context),
+            Maintenance(context),
+            Hashes(context),
+            Snapshots(self.node),
+            Downgrade(context, node.applier, context.linearizable),
+            Auth(context),
         )
         handlers = [each.handlers() for each in services]
-        self.routes = Admission(context, node, node.config.max_txn_ops, *handlers).routes()
+        status_handler = {"etcdserverpb.Maintenance/Status": partial(status, context)}
+        self.routes = Admission(context, status_handler, *handlers).routes()
         self._make_users()
 
     def _make_users(self) -> None:

@@ -18,6 +18,7 @@ from raftkv.rpc.codes import Code
 from raftkv.state.apply import HASHED_RESPONSES, Kind, encode_batch
 from raftkv.state.mvcc import RangeQuery
 from tests.support.fakes import FakeCall, FakeLoop
+from tests.unit.api.auth_support import Tokens
 from tests.unit.api.support import MEMBER_ID, TERM, FakeNode, Served, raw
 
 Rejection = tuple[Code, str]
@@ -110,14 +111,15 @@ class Services:
 
     def __init__(self) -> None:
         self.node = ClaimNode()
+        self.node.authenticator = Tokens(self.node)
         context = self.node.context()
         self.local = LocalClient()
-        self.claims = Claims(self.local, self.node.hub, self.node.wake_watchers, self.node.loop)
+        self.claims = Claims(self.node, self.local)
         lock, election = Lock(self.claims), Election(context, self.claims)
         self.lock_service: Any = Served(self.node, lock)
         self.election: Any = Served(self.node, election)
         services = (self.node.kv(context).handlers(), self.node.leases(context).handlers())
-        self.local.bind(Admission(context, self.node, self.node.config.max_txn_ops, *services).routes())
+        self.local.bind(Admission(context, *services).routes())
         self._leases = 0
 
     def settle(self) -> None:

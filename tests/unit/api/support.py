@@ -16,13 +16,11 @@ from raftkv.api.admission import Admission
 from raftkv.api.context import ApiContext
 from raftkv.api.grpc.kv import KV
 from raftkv.api.grpc.lease import LeaseService
-from raftkv.api.grpc.long_read import ReadParts
-from raftkv.api.identity import Identifier
+from raftkv.api.grpc.watch import WatchService
 from raftkv.api.registry_counts import new_registry_counts
-from raftkv.api.write_window import WriteWindows
 from raftkv.pb import rpc_pb2
-from raftkv.pb.responses import HeaderEncoder
 from raftkv.raft import Entry
+from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.scheduler import Scheduler, Task
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
@@ -64,19 +62,6 @@ class ManualScheduler(Scheduler):
             max_steps -= 1
 
 
-class Lazy:
-    """A proxy for a component that a test sets or replaces after it has built the service."""
-
-    def __init__(self, node: FakeNode, name: str) -> None:
-        self._node, self._name = node, name
-
-    def __getattr__(self, attribute: str) -> Any:
-        return getattr(getattr(self._node, self._name), attribute)
-
-    def __call__(self, *args: Any) -> Any:
-        return getattr(self._node, self._name)(*args)
-
-
 class FakeNode:
     """The parts of a member that the services use: real state machines, and fakes for Raft, disk space and time."""
 
@@ -94,7 +79,18 @@ class FakeNode:
         self.hub = WatchHub(self.store, tables)
         self.cluster_id, self.member_id, self.leader_id = CLUSTER_ID, MEMBER_ID, MEMBER_ID
         self.is_learner = False
-        self.config = SimpleNamespace(max_request_bytes=1000, max_txn_ops=4, max_waiting_requests=50_000)
+        self.config = SimpleNamespace(
+            max_request_bytes=1000,
+            max_txn_ops=4,
+            max_waiting_requests=50_000,
+            max_queue_bytes=1 << 30,
+            client_tls=SimpleNamespace(client_cert_auth=True),
+            audit=None,
+        )
+        self.authenticator: Any = None
+        self.leader_calls: Any = None
+        self.loop: Any = None
+        self.min_lease_ttl_s = 2
         self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0, delays_writes=lambda: False)
         self.has_space_to_delete = True
         self.space = SimpleNamespace(raise_alarm=self._raise_alarm)
@@ -144,56 +140,26 @@ class FakeNode:
     # --- for the tests ------------------------------------------------------------------------------------------------
 
     def context(self) -> Any:
-        self.identifier = Identifier(self.auth, Lazy(self, "authenticator"), by_certificate=True)
-        return ApiContext(
-            HeaderEncoder(self.cluster_id, self.member_id),
-            self,
-            self.applier,
-            self.backend,
-            self.store,
-            self.lessor,
-            self.auth,
-            self.identifier,
-            WriteWindows(self.propose, self.config.max_waiting_requests, 1 << 30),
-            Lazy(self, "linearizable"),
-            self.space,
-            self.disk,
-            self.list_budget,
-            new_registry_counts(),
-            self.config.max_request_bytes,
-            self.scheduler,
-        )
-
-    def reads(self) -> Any:
-        return ReadParts(
-            self.store,
-            self.backend,
-            Lazy(self, "linearizable"),
-            self.scheduler,
-            self.list_budget,
-            self.slow_requests,
-            self.now,
-        )
+        return ApiContext(self, new_registry_counts(), lambda *read: self.linearizable(*read))  # tests replace it
 
     def kv(self, context: Any = None) -> KV:
-        context = context or self.context()
-        max_txn_ops = self.config.max_txn_ops
-        return KV(context, self.reads(), self.quota, self.compactor, max_txn_ops)
+        return KV(context or self.context())
 
     def leases(self, context: Any = None) -> LeaseService:
-        calls, new_id = Lazy(self, "leader_calls"), Lazy(self, "new_lease_id")
+        return LeaseService(context or self.context())
+
+    def watches(
+        self,
+        context: Any = None,
+        limiter: Any = None,
+        max_response_bytes: int = 1 << 20,
+        max_watchers: int = 0,
+        max_queued_bytes: int = DEFAULT_LIMITS.max_queued_bytes,
+    ) -> WatchService:
         context = context or self.context()
-        return LeaseService(
-            context,
-            self.lessor,
-            self.quota,
-            calls,
-            self.scheduler,
-            new_id,
-            self.now,
-            2,
-            self.config.max_waiting_requests,
-        )
+        self.config.max_recv_bytes, self.config.max_watchers_per_connection = max_response_bytes, max_watchers
+        self.config.max_queue_bytes = max_queued_bytes
+        return WatchService(context, limiter)
 
     def apply(self, *requests: tuple[int, bytes]) -> list[Any]:
         """One entry; its events go to the watchers."""
@@ -227,7 +193,7 @@ class Served:
     def __init__(self, node: FakeNode, service: Any) -> None:
         self._service = service
         handlers = service.handlers()
-        admission = Admission(node.context(), node, node.config.max_txn_ops, handlers)
+        admission = Admission(node.context(), handlers)
         self.streams, routes = admission.streams, admission.routes()
         for name, handler in handlers.items():
             setattr(self, handler.__name__, routes[f"/{name}".encode()].handler)

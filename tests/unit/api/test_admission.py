@@ -57,7 +57,7 @@ class Router:
             for path in (RANGE, PUT, STATUS, HEALTH, INSPECT)
         }
         handlers |= {path.decode()[1:]: Stream for path in (WATCH, SNAPSHOT, REFLECTION)}
-        self.admission = Admission(node.context(), node, 4, handlers)
+        self.admission = Admission(node.context(), handlers)
         self.serve()
 
     def serve(self) -> None:
@@ -108,7 +108,7 @@ ON_STALL = {"Watch/Watch", "Election/Observe", "Backup/Entries"}
 )
 def test_a_member_ends_the_streams_that_it_cannot_serve(fake_node: FakeNode, methods: Any, ended: set[str]) -> None:
     names = [name for name, row in method_rows(4).items() if row.kind is not MethodKind.UNARY]
-    admission = Admission(fake_node.context(), fake_node, 4, dict.fromkeys(names, Stream))
+    admission = Admission(fake_node.context(), dict.fromkeys(names, Stream))
     calls: dict[str, Any] = {name: FakeCall() for name in names}
     for name, call in calls.items():
         admission.routes()[f"/{name}".encode()].handler(call)
@@ -258,5 +258,5 @@ def test_every_method_checks_the_client_version(router: Router) -> None:
 
 def test_only_writes_that_end_soon_wait_for_the_request_budget(fake_node: FakeNode) -> None:
     names = ["etcdserverpb.KV/Put", "etcdserverpb.KV/Txn", "etcdserverpb.KV/Range", "v3electionpb.Election/Campaign"]
-    routes = Admission(fake_node.context(), fake_node, 128, dict.fromkeys(names, print)).routes()
+    routes = Admission(fake_node.context(), dict.fromkeys(names, print)).routes()
     assert [routes[f"/{name}".encode()].is_budgeted for name in names] == [True, True, False, False]

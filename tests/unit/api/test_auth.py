@@ -54,7 +54,7 @@ def test_the_user_of_a_certificate(
     guarded: Guarded, client_cert_auth: bool, metadata: dict[str, str], name: str | None, user: str | None
 ) -> None:
     """AU-60 to AU-62, G-25."""
-    guarded.node.identifier._by_certificate = client_cert_auth
+    guarded.context.identify.__self__._by_certificate = client_cert_auth
     call: Any = FakeCall(**metadata)
     call.tls_common_name = name
     guarded.routes[b"/etcdserverpb.KV/Range"].handler(call, raw(RANGE_A))

@@ -32,9 +32,8 @@ def backup(fake_node: FakeNode) -> Backup:
     while node.applier.index < 4:
         node.put(b"k")
     log.append([Entry(TERM, index) for index in range(1, 5)])
-    return Backup(
-        node.context(), log, node.backend, node.applier, node.store, 1, Mock(), node.linearizable, lambda: 0.0
-    )
+    node.log, node.peer_manager, node.clock_s = log, Mock(), 0.0
+    return Backup(node.context())
 
 
 def open_stream(backup: Backup, index: int = 0) -> FakeCall:
@@ -50,16 +49,16 @@ def test_member_without_a_quorum_opens_no_stream(fake_node: FakeNode, backup: Ba
 
 
 @pytest.mark.parametrize(("index", "status"), [(1, LOG_TOO_SHORT), (4, LOG_DIFFERS), (5, LOG_DIFFERS)])
-def test_position_outside_the_log_is_rejected(backup: Backup, index: int, status: Status) -> None:
-    backup.log.append([Entry(TERM, 3)])  # drops entry 4
-    backup.log.compact(2)
+def test_position_outside_the_log_is_rejected(fake_node: FakeNode, backup: Backup, index: int, status: Status) -> None:
+    fake_node.log.append([Entry(TERM, 3)])  # drops entry 4
+    fake_node.log.compact(2)
     call = open_stream(backup, index)
     assert (call.failure, call.sent, backup.streams) == (status, [], {})
 
 
-def test_stream_fails_instead_of_skipping_compacted_entries(backup: Backup) -> None:
+def test_stream_fails_instead_of_skipping_compacted_entries(fake_node: FakeNode, backup: Backup) -> None:
     call = open_stream(backup, 1)
-    backup.log.compact(2)
+    fake_node.log.compact(2)
     backup.on_tick(0.0)
     assert (call.failure, len(call.sent)) == (LOG_TOO_SHORT, 1)
 
@@ -92,9 +91,9 @@ class Story:
         """The linearizable reads that wait for a quorum."""
         self.deferred: list[Callable[[], None]] = []
         """The work that waits for the connection's turn."""
-        backup.now = lambda: self._now_s
-        backup.linearizable = lambda *read: self.reads.append(read)
-        backup.readers = LogReaders()
+        node.now = lambda: self._now_s
+        node.linearizable = lambda *read: self.reads.append(read)
+        node.peer_manager.log_readers = LogReaders()
         backup.context.auth = SimpleNamespace(check_root=self._check_root)
         self.call: Any = FakeCall()
         self._stream = backup.open(self.call)
@@ -136,7 +135,7 @@ class Story:
         self._backup.on_tick(self._now_s)
 
     def append(self, term: int = TERM) -> None:
-        self._backup.log.append([Entry(term, self._backup.log.last_index() + 1)])
+        self._node.log.append([Entry(term, self._node.log.last_index() + 1)])
 
     def write(self, term: int = TERM) -> None:
         self.append(term)
@@ -219,7 +218,10 @@ def test_log_is_kept_for_an_open_or_recent_stream(
     story: Story, backup: Backup, words: str, is_kept_now: bool, is_kept_after_grace: bool
 ) -> None:
     story.play(words)
-    kept = [backup.readers.entries_to_keep(0, at_s) == NO_LIMIT for at_s in (OPENED_S, OPENED_S + GRACE_S)]
+    kept = [
+        story._node.peer_manager.log_readers.entries_to_keep(0, at_s) == NO_LIMIT
+        for at_s in (OPENED_S, OPENED_S + GRACE_S)
+    ]
     assert kept == [is_kept_now, is_kept_after_grace]
 
 

@@ -27,8 +27,9 @@ class Harness:
             node.members.add(txn, each)
         self.requests: list[Any] = []
         changes = {name: self._note(name) for name in ("add", "remove")}
-        reconfiguration, leader_calls = SimpleNamespace(**changes), SimpleNamespace(call=self._note("leader"))
-        cluster = Cluster(node.context(), node.members, reconfiguration, leader_calls)
+        node.reconfiguration = SimpleNamespace(**changes)
+        node.leader_calls = SimpleNamespace(call=self._note("leader"))
+        cluster = Cluster(node.context())
         self.service = Served(node, cluster)
 
     def _note(self, name: str) -> Any:

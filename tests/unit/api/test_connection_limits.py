@@ -85,12 +85,11 @@ class Stream:
 
 @pytest.fixture
 def service(fake_node: FakeNode) -> WatchService:
-    node = fake_node
-    return WatchService(node.context(), node.hub, node.wake_watchers, lambda: 10.0, 1 << 20)
+    return fake_node.watches()
 
 
 def limited(node: FakeNode, max_watchers: int) -> WatchService:
-    return WatchService(node.context(), node.hub, node.wake_watchers, lambda: 10.0, 1 << 20, None, max_watchers)
+    return node.watches(max_watchers=max_watchers)
 
 
 def test_the_watcher_limit_spans_the_streams_of_a_connection(fake_node: FakeNode, flow: Flow) -> None:
@@ -121,8 +120,7 @@ def test_unread_replies_are_limited(service: WatchService, flow: Flow, monkeypat
 
 
 def congestible(node: FakeNode, max_queued_bytes: int) -> WatchService:
-    arguments = (node.context(), node.hub, node.wake_watchers, lambda: 10.0, 1 << 20)
-    return WatchService(*arguments, max_queued_bytes=max_queued_bytes)
+    return node.watches(max_queued_bytes=max_queued_bytes)
 
 
 def test_large_events_wait_in_the_store_while_the_connection_is_congested(fake_node: FakeNode, flow: Flow) -> None:

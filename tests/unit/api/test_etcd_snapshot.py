@@ -16,10 +16,11 @@ import pytest
 
 from raftkv.api.grpc import etcd_snapshot, snapshot_sender
 from raftkv.api.grpc.snapshot import Snapshots
-from raftkv.api.grpc.snapshot_sender import MAX_PROCESSES, SnapshotSender
+from raftkv.api.grpc.snapshot_sender import MAX_PROCESSES
 from raftkv.fair_queue import FairQueue
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.timeline.events import Events
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
 from raftkv.storage.backend import Backend, BackendError
@@ -82,8 +83,8 @@ children: list[Child] = []
 async def service(fake_node: FakeNode) -> AsyncIterator[Snapshots]:
     """Checks afterwards that no process and no pinned transaction is left."""
     node, loop = fake_node, asyncio.get_running_loop()
-    sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop, node.linearizable)
-    yield Snapshots(sender, node.store)
+    node.loop, node.events = loop, Events("a")
+    yield Snapshots(node)
     await until(lambda: node.backend.pin_count == 0)
 
 

@@ -38,7 +38,7 @@ def twin() -> Iterator[FakeNode]:
 
 def start_hash(node: FakeNode) -> Any:
     call: Any = FakeCall()
-    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.scheduler, node.durations)
+    hashes = Hashes(node.context())
     hashes.hash(call, rpc_pb2.HashRequest(), b"")
     return call
 

@@ -21,7 +21,7 @@ from tests.unit.api.support import MEMBER_ID, FakeNode, raw
 
 def start_hash(node: FakeNode, revision: int = 0) -> Any:
     call: Any = FakeCall()
-    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.scheduler, node.durations)
+    hashes = Hashes(node.context())
     hashes.hash_kv(call, rpc_pb2.HashKVRequest(revision=revision), b"")
     return call
 

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from raftkv.api.http.router import Pages, health_pages
+from raftkv.api.http.health import HealthPages
+from raftkv.api.http.router import Pages
 from raftkv.raft import PeerStatus, ProgressState, Role
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.http_guard import Guard
@@ -35,7 +36,7 @@ def fetch(
         responses.append(Response(status, dict(fields), body))
 
     exchange = HttpExchange(method, target, list(headers.items()), b"", "", None, respond)
-    pages = Pages(node, guard, health_pages(node).pages())  # what the pages use of a Node
+    pages = Pages(node, guard, HealthPages(node).pages())  # what the pages use of a Node
     (pages.handle_probe if probe else pages.handle)(exchange)
     return responses
 
@@ -383,7 +384,7 @@ def test_every_role_and_state_has_its_name() -> None:
 def test_checks_are_counted() -> None:
     """H-57: every run of a check, and the latest result."""
     node: Any = HealthNode()
-    health = health_pages(node)
+    health = HealthPages(node)
     pages = Pages(node, ALL, health.pages())
 
     def counts(kind: str, name: str) -> tuple[int, int, int]:

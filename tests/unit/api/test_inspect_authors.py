@@ -20,7 +20,8 @@ def test_relayed_search_gets_the_full_timeout(fake_node: FakeNode) -> None:
     link = SimpleNamespace(up=True, call=lambda *arguments: waits_s.append(arguments[-1]))
     relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # all that it uses
     members = [SimpleNamespace(id=OWN, name="a"), SimpleNamespace(id=OTHER, name="b")]
-    authors = Authors(fake_node.context(), OWN, members, relay, None, lambda _: None)
+    fake_node.member_id, fake_node.members = OWN, members
+    authors = Authors(fake_node.context(), relay)
 
     for member_id in (OTHER, 0):
         request = inspect_pb2.AuthorsRequest(key=b"k", revisions=[5], member_id=member_id)
@@ -41,7 +42,8 @@ def test_earliest_call_with_a_revision_is_its_author(fake_node: FakeNode) -> Non
     links: Any = {8: link("12:00:01"), 9: link("12:00:02")}
     relay = Relay(OWN, links)
     members = [SimpleNamespace(id=member_id, name="") for member_id in (OWN, 8, 9)]
-    authors = Authors(fake_node.context(), OWN, members, relay, None, lambda _: None)
+    fake_node.member_id, fake_node.members = OWN, members
+    authors = Authors(fake_node.context(), relay)
     call: Any = FakeCall()
     authors.authors(call, inspect_pb2.AuthorsRequest(key=b"k", revisions=[5]), b"")
     merged = inspect_pb2.AuthorsResponse.FromString(call.replies[0])

@@ -62,21 +62,14 @@ def link() -> FakeLink:
 
 
 @pytest.fixture
-def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
+def check(fake_node: FakeNode, link: FakeLink, monkeypatch: pytest.MonkeyPatch) -> ClusterCheck:
     members = [Member(OWN, ("http://a:1",), "a"), Member(OTHER, ("http://b:1",), "b")]
     relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # all that it uses
-    return ClusterCheck(
-        fake_node.context(),
-        OWN,
-        8,
-        members,  # it only iterates over them
-        relay,
-        lambda: raw(status_of(OWN)),
-        dict,
-        lambda: settings_of({}),
-        lambda _families: 'raftkv_build_info{version="1.0"} 1\n',
-        Events("a"),
-    )
+    fake_node.members = members  # it only iterates over them
+    fake_node.events, fake_node.config.shared = Events("a"), {}
+    monkeypatch.setattr(module, "status_response", lambda _context: raw(status_of(OWN)))
+    monkeypatch.setattr(module, "describe", lambda _node: {})
+    return ClusterCheck(fake_node.context(), relay, lambda _families: 'raftkv_build_info{version="1.0"} 1\n')
 
 
 def query(check: ClusterCheck) -> Any:
@@ -159,9 +152,12 @@ def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink
     assert response_of(query(check)).members[1].state == "unreachable"
 
 
-def test_peer_that_waits_without_data_is_not_shown_as_down(check: ClusterCheck, link: FakeLink) -> None:
+def test_peer_that_waits_without_data_is_not_shown_as_down(
+    check: ClusterCheck, link: FakeLink, monkeypatch: pytest.MonkeyPatch
+) -> None:
     link.up = False
-    check._page = lambda: {"peers": [{"id": f"{OTHER:x}", "not_serving": {"without_data": "it is waiting"}}]}
+    page = {"peers": [{"id": f"{OTHER:x}", "not_serving": {"without_data": "it is waiting"}}]}
+    monkeypatch.setattr(module, "describe", lambda _node: page)
     assert response_of(query(check)).members[1].state == "starting"
 
 

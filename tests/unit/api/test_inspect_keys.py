@@ -21,8 +21,9 @@ from tests.unit.api.support import FakeNode, raw
 
 def keys_of(node: FakeNode, loop: Any = None) -> Keys:
     """`loop`: only Inspect.Value decodes in a thread."""
-    scheduler = node.scheduler if loop is None else Scheduler(loop, lambda failure: pytest.fail(str(failure)))
-    return Keys(node.context(), node.store, node.backend, scheduler, loop)
+    if loop is not None:
+        node.loop, node.scheduler = loop, Scheduler(loop, lambda failure: pytest.fail(str(failure)))
+    return Keys(node.context())
 
 
 def changes_of(node: FakeNode, key: bytes, **more: Any) -> pb.ChangesResponse:

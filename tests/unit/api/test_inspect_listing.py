@@ -27,7 +27,7 @@ KEYS = st.lists(st.sampled_from([b"/", b"a", b"b"]), min_size=1, max_size=6).map
 
 def send(node: FakeNode, request: Any) -> Any:
     call: Any = FakeCall()
-    listing = Listing(node.context(), node.store, node.backend, node.scheduler)
+    listing = Listing(node.context())
     (listing.find if isinstance(request, pb.FindRequest) else listing.children)(call, request, b"")
     node.run_steps()
     assert node.backend.pin_count == 0

@@ -93,8 +93,10 @@ def test_nothing_is_lost_beyond_the_limits(fake_node: FakeNode, monkeypatch: pyt
     """A client could make up as many prefixes as it likes."""
     monkeypatch.setattr(module, "MAX_NAMES", 40)
     monkeypatch.setattr(requests_module, "MAX_SHOWN", 3)
-    traffic, call, loop = Traffic(), FakeCall(), FakeLoop()
-    service = Requests(fake_node.context(), traffic, loop, fake_node.scheduler)
+    call, loop = FakeCall(), FakeLoop()
+    fake_node.loop, context = loop, fake_node.context()
+    traffic = context.traffic
+    service = Requests(context)
     service.requests(call, inspect_pb2.RequestsRequest(), b"")
     [tally] = traffic.tallies
     for number in range(100):
@@ -112,9 +114,10 @@ def test_nothing_is_lost_beyond_the_limits(fake_node: FakeNode, monkeypatch: pyt
 
 async def test_sampling_stops_when_the_client_disconnects(fake_node: FakeNode) -> None:
     """Concurrent samplers are limited, and each one slows every call."""
-    traffic = Traffic()
     call: Any = FakeCall()
-    requests = Requests(fake_node.context(), traffic, asyncio.get_running_loop(), fake_node.scheduler)
+    fake_node.loop, context = asyncio.get_running_loop(), fake_node.context()
+    traffic = context.traffic
+    requests = Requests(context)
     requests.requests(call, inspect_pb2.RequestsRequest(seconds=60), b"")
     assert traffic.tallies
     call.cancel()

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.inspect.usage import Usage
+from raftkv.api.inspect.usage import usage as handle_usage
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc import usage
@@ -18,9 +18,7 @@ LONG = b"long" * 1000
 
 def query(node: FakeNode, prefix: bytes = b"", depth: int = 1, **more: Any) -> Any:
     call: Any = FakeCall()
-    Usage(node.context(), node.store, node.backend, node.scheduler).usage(
-        call, inspect_pb2.UsageRequest(prefix=prefix, depth=depth, **more), b""
-    )
+    handle_usage(node.context(), call, inspect_pb2.UsageRequest(prefix=prefix, depth=depth, **more), b"")
     node.run_steps()
     assert node.backend.pin_count == 0
     return call
@@ -54,9 +52,7 @@ def test_few_large_values_are_read_in_a_step(fake_node: FakeNode) -> None:
     for _ in range(4):
         fake_node.put(b"k", value=bytes(600_000))  # too large to be compressed
     call: Any = FakeCall()
-    Usage(fake_node.context(), fake_node.store, fake_node.backend, fake_node.scheduler).usage(
-        call, inspect_pb2.UsageRequest(depth=1), b""
-    )
+    handle_usage(fake_node.context(), call, inspect_pb2.UsageRequest(depth=1), b"")
     [task] = fake_node.tasks
     steps = 1
     while fake_node.scheduler.step(task):

@@ -18,7 +18,6 @@ from raftkv.server.errors import ProposalLost, RequestTimedOut, Stopped
 from raftkv.state.apply import Kind
 from raftkv.state.auth import AuthOldRevision, Identity, InvalidAuthToken
 from tests.support.examples import examples
-from tests.unit.api.auth_support import Tokens
 from tests.unit.api.claims_support import Services, WaitingCall, delete, locked
 from tests.unit.api.support import raw
 
@@ -407,7 +406,7 @@ def test_cleanup_works_with_an_expired_token(monkeypatch: pytest.MonkeyPatch) ->
     """LK-07: the call has waited longer than its token lives. The lease may be kept alive, and the lock with it."""
     services = Services()
     node = services.node
-    node.authenticator = tokens = Tokens(node)
+    tokens = node.authenticator
     lease, waiting_lease = services.lease(), services.lease()
     node.apply((Kind.USER_ADD, raw(rpc_pb2.AuthUserAddRequest(name="root", hashedPassword="cm9vdA=="))))
     node.apply((Kind.USER_GRANT_ROLE, raw(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))))
@@ -482,9 +481,7 @@ def test_there_is_one_owner_at_a_time(steps: list[tuple[str, int]]) -> None:
 def test_a_learner_serves_neither_locks_nor_elections(services: Services) -> None:
     """G-30, G-31."""
     services.node.is_learner = True
-    routes = Admission(
-        services.node.context(), services.node, 4, services.lock_service.handlers(), services.election.handlers()
-    ).routes()
+    routes = Admission(services.node.context(), services.lock_service.handlers(), services.election.handlers()).routes()
     assert len(routes) == 7
     for path, method in routes.items():
         call: Any = WaitingCall()

@@ -13,7 +13,7 @@ from raftkv.api.concurrency.election import Election
 from raftkv.api.concurrency.local_client import LocalClient
 from raftkv.api.concurrency.lock_queue import Claims
 from raftkv.api.forwarded_call import ObservedCall
-from raftkv.api.grpc.watch import WATCHERS_PER_STEP, WatchService
+from raftkv.api.grpc.watch import WATCHERS_PER_STEP
 from raftkv.api.inspect.keys import Keys
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.pb import election_pb2, inspect_pb2, rpc_pb2
@@ -65,10 +65,11 @@ class Member(Guarded):
         super().__init__(node)
         self.loop: Any = FakeLoop()
         local = LocalClient()
-        election = Election(self.context, Claims(local, node.hub, node.wake_watchers, self.loop))
+        node.loop = self.loop
+        election = Election(self.context, Claims(node, local))
         self.exports: list[Any] = []
         handlers = {**election.handlers(), "etcdserverpb.Maintenance/Snapshot": self._export}
-        self.routes = {**self.routes, **Admission(self.context, node, 4, handlers).routes()}
+        self.routes = {**self.routes, **Admission(self.context, handlers).routes()}
         local.bind(self.routes)
 
     def _export(self, call: Any) -> Any:
@@ -273,7 +274,7 @@ def test_watcher_that_waited_for_the_rate_limit_is_checked_again(member: Member)
     node = member.node
     clock = [0.0]
     limiter = RateLimiter(1, {}, lambda: clock[0], Counter())
-    service = WatchService(member.context, node.hub, node.wake_watchers, float, 1000, limiter)
+    service = node.watches(member.context, limiter, 1000)
     member.grant(READ, b"x")
     call: Any = FakeCall(token="alice")
     stream = service.open(call)
@@ -307,9 +308,8 @@ def test_snapshot_is_sent_only_while_its_user_is_root(member: Member, changes: l
 
 
 def test_queued_inspection_does_not_return_a_value_written_after_a_revocation(member: Member) -> None:
-    node = member.node
     call: Any = FakeCall(token="alice")
-    keys = Keys(member.context, node.store, node.backend, node.scheduler, member.loop)
+    keys = Keys(member.context)
     keys.value(call, inspect_pb2.ValueRequest(key=b"a/1", raw=True), b"")
     member.apply(change.delete_role("r"), SECRET)
     member.settle()

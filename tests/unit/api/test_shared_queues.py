@@ -95,10 +95,8 @@ def test_renewals_of_a_connection_are_bounded_across_its_streams(fake_node: Any)
 
 
 async def test_snapshots_of_a_connection_are_limited(fake_node: FakeNode) -> None:
-    unused: Any = None
-    sender = SnapshotSender(
-        fake_node.backend, fake_node.applier, unused, unused, asyncio.get_running_loop(), fake_node.linearizable
-    )
+    fake_node.loop = asyncio.get_running_loop()
+    sender = SnapshotSender(fake_node)
     calls = [call_on(flow) for flow in [GREEDY] * (MAX_PER_CONNECTION + 1) + [OTHER]]
     begun: list[Any] = []
     tickets = [sender.enter(sender.processes, call, partial(begun.append, call)) for call in calls]
@@ -110,7 +108,8 @@ async def test_snapshots_of_a_connection_are_limited(fake_node: FakeNode) -> Non
 def test_samples_of_a_connection_are_limited(fake_node: FakeNode) -> None:
     context = fake_node.context()
     loop: Any = FakeLoop()
-    service = Requests(context, context.traffic, loop, fake_node.scheduler)
+    fake_node.loop = loop
+    service = Requests(context)
     greedy, other = Flow(fake_node.scheduler), Flow(fake_node.scheduler)
     calls = [call_on(flow) for flow in [greedy] * MAX_TALLIES + [other]]
     for call in calls:
@@ -147,11 +146,10 @@ async def test_audit_searches_take_turns_and_stop_with_their_call(
 
     monkeypatch.setattr(search, "search_log", search_log)
     tasks: list[asyncio.Future[None]] = []
-    config: Any = SimpleNamespace(file=str(tmp_path / "audit.log"))
+    fake_node.config.audit = SimpleNamespace(file=str(tmp_path / "audit.log"))
     nobody: Any = {}
-    authors = Authors(
-        fake_node.context(), 1, nobody, Relay(1, nobody), config, lambda work: tasks.append(asyncio.ensure_future(work))
-    )
+    fake_node.spawn = lambda work: tasks.append(asyncio.ensure_future(work))
+    authors = Authors(fake_node.context(), Relay(1, nobody))
     calls = [call_on(flow) for flow in (GREEDY, GREEDY, GREEDY, OTHER)]
     for number, call in enumerate(calls):
         authors.own_authors(call, inspect_pb2.AuthorsRequest(key=b"%d" % number), b"")

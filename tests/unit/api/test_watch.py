@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftkv.api.grpc import watch
-from raftkv.api.grpc.watch import NO_WATCH_ID, WatchService, WatchStream
+from raftkv.api.grpc.watch import NO_WATCH_ID, WatchStream
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.splice import framed
 from raftkv.rpc.agenda import Agenda
@@ -30,7 +30,7 @@ class Client:
     def __init__(self, node: FakeNode, capacity: int | None = None, **metadata: str) -> None:
         self.call: Any = FakeCall(capacity, **metadata)
         self.node = node
-        service = WatchService(node.context(), node.hub, node.wake_watchers, node.progress_interval_s, LIMIT)
+        service = node.watches(max_response_bytes=LIMIT)
         self.service = Served(node, service)
         self.registered = self.service.open(self.call)
         self.stream: WatchStream = self.registered._receiver

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.grpc.watch import NO_WATCH_ID, WatchService
+from raftkv.api.grpc.watch import NO_WATCH_ID
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
@@ -21,7 +21,8 @@ class Member:
     def __init__(self, node: FakeNode) -> None:
         self.node = node
         self.limiter = RateLimiter(1, {}, node.now, Counter())
-        self.service = WatchService(node.context(), node.hub, node.wake_watchers, lambda: 1e9, 1 << 20, self.limiter, 8)
+        node.progress_interval_s = lambda: 1e9
+        self.service = node.watches(limiter=self.limiter, max_watchers=8)
 
     def advance(self, seconds: int) -> None:
         for _ in range(seconds):

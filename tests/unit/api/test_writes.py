@@ -1,13 +1,9 @@
 """Expensive writes are delayed or rejected before they are proposed, and an applied one is never called rejected."""
 
-from functools import partial
-
 import pytest
 
 from raftkv.api import errors
 from raftkv.api.gateway.parsing import parse
-from raftkv.api.grpc.kv import KV
-from raftkv.api.services import _may_wait
 from raftkv.pb.rpc_pb2 import (
     DeleteRangeRequest,
     DeleteRangeResponse,
@@ -142,7 +138,6 @@ def test_write_waits_for_the_budget_and_is_dropped_with_its_client(node):
 @pytest.mark.parametrize(("leader_id", "rejected"), [(MEMBER_ID, 0), (0, 3)])
 def test_writes_that_wait_for_the_budget_are_limited_only_without_a_leader(node, leader_id, rejected):
     node.leader_id, node.config.max_queue_bytes = leader_id, 250_000
-    node.service = KV(node.context(), node.reads(), node.quota, node.compactor, 128, partial(_may_wait, node))
     node.list_budget.count(400_000)
     for _ in range(2):
         calls = [node.send("put", PutRequest(key=b"k0", value=VALUE, prev_kv=True)) for _ in range(5)]
