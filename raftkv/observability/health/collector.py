@@ -30,8 +30,7 @@ class Collector:
         self._cluster_id: Final = cluster_id
         self._members: Final = sorted(members, key=lambda each: (not each.name, each.name, each.ID))
         self._reports: Final[dict[int, Report]] = {}
-        self._errors: Final[dict[int, str]] = {}
-        self._outages: Final[dict[int, Outage]] = {}
+        self._errors: Final[dict[int, tuple[str, Outage]]] = {}
 
     @property
     def pending(self) -> list[rpc_pb2.Member]:
@@ -43,7 +42,7 @@ class Collector:
         if isinstance(result, Report):
             self._reports.setdefault(member_id, result)
         else:
-            self._errors[member_id], self._outages[member_id] = result, outage
+            self._errors[member_id] = result, outage
 
     def view(self) -> ClusterView:
         connected = self._connected()
@@ -51,8 +50,9 @@ class Collector:
         return ClusterView(self._cluster_id, members, self._leader(connected), self._alarms())
 
     def _member_view(self, member: rpc_pb2.Member, is_connected: bool) -> MemberView:
-        report, outage = self._reports.get(member.ID), self._outages.get(member.ID, Outage.OTHER)
-        view = MemberView(member, report, self._errors.get(member.ID, ""), is_connected, outage)
+        report = self._reports.get(member.ID)
+        error, outage = self._errors.get(member.ID, ("", Outage.OTHER))
+        view = MemberView(member, report, error, is_connected, outage)
         if report is not None or outage & (Outage.STARTING | Outage.REPAIRING):  # it has spoken for itself
             return view
         conditions = self._told_to_peers(member.ID)
@@ -63,10 +63,9 @@ class Collector:
     def _told_to_peers(self, member_id: int) -> dict[str, str]:
         """Why a member does not serve, according to the pages of its peers. Its own client ports may be closed."""
         for report in self._reports.values():
-            for peer in (report.pages and report.pages.member.get("peers")) or ():
-                match peer:
-                    case {"id": peer_id, "not_serving": dict(conditions)} if conditions and peer_id == f"{member_id:x}":
-                        return {name: str(reason) for name, reason in conditions.items()}
+            conditions = report.pages and report.pages.peer(member_id).get("not_serving")
+            if conditions and isinstance(conditions, dict):
+                return {name: str(reason) for name, reason in conditions.items()}
         return {}
 
     def _leader(self, connected: Set[str]) -> int:

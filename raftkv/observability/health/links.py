@@ -51,9 +51,7 @@ def link_between(source: MemberView, target: MemberView) -> LinkReport:
     active = next((each.value for each in peers if each.labels.get("Remote") == target_id), None)
     if not active:
         return LinkReport(source, target, UNKNOWN if active is None else DOWN)
-    listed = pages.member.get("peers")
-    described = [each for each in listed if isinstance(each, dict)] if isinstance(listed, list) else []
-    peer = next((each for each in described if each.get("id") == target_id), {})
+    peer = pages.peer(target.id)
     trip_s = peer.get("mean_rtt_s")
     if not isinstance(trip_s, float):
         trip_s = pages.metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.5, 1, To=target_id)

@@ -66,6 +66,10 @@ def _field(member: MemberView, name: str) -> Any:
     return member.pages.member.get(name) if member.pages is not None else None
 
 
+def listed(member: MemberView, name: str) -> list[Any]:
+    return member.pages.listed(name) if member.pages is not None else []
+
+
 def not_serving(member: MemberView) -> NotServing | None:
     """Why a running member does not serve, according to itself or its peers. None if none of them says so."""
     if member.by_peers:
@@ -80,26 +84,26 @@ def is_open_despite_root_password(member: MemberView) -> bool:
 
 def twin_members(member: MemberView) -> list[str]:
     """The ids of running members of another cluster with the same id, which knows this member with other data."""
-    found = _field(member, "members_of_twin_cluster")
-    return [str(each) for each in found] if isinstance(found, list) else []
+    return list(map(str, listed(member, "members_of_twin_cluster")))
 
 
 def has_full_disk(member: MemberView) -> bool:
+    return _has_disk_condition(member, "full", DISK_FULL, "raftkv_disk_full")
+
+
+def has_stalled_disk(member: MemberView) -> bool:
+    return _has_disk_condition(member, "stalled", DISK_STALLED, "raftkv_disk_stalled")
+
+
+def _has_disk_condition(member: MemberView, condition: str, error: str, gauge: str) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
-    is_reported = any(DISK_FULL in each for each in errors) or "full" in member.by_peers
-    return is_reported or metric(member, "raftkv_disk_full") == 1
+    is_reported = any(error in each for each in errors) or condition in member.by_peers
+    return is_reported or metric(member, gauge) == 1
 
 
 def postponed_work(member: MemberView) -> list[str]:
     """What it is not doing for lack of disk space."""
-    found = _field(member, "postponed_for_disk_space")
-    return list(map(str, found)) if isinstance(found, list) else []
-
-
-def has_stalled_disk(member: MemberView) -> bool:
-    errors = member.report.status.errors if member.report is not None else ()
-    is_reported = any(DISK_STALLED in each for each in errors) or "stalled" in member.by_peers
-    return is_reported or metric(member, "raftkv_disk_stalled") == 1
+    return list(map(str, listed(member, "postponed_for_disk_space")))
 
 
 def last_scrub_s(member: MemberView) -> float | None:
@@ -110,10 +114,8 @@ def last_scrub_s(member: MemberView) -> float | None:
 
 def repairs(member: MemberView) -> list[dict[str, Any]]:
     """Its recent repairs as /raftkv/member lists them, oldest first."""
-    listed = _field(member, "repairs")
-    if not isinstance(listed, list):
-        return []
-    return [each for each in listed if isinstance(each, dict) and isinstance(each.get("time_s"), int | float)]
+    found = listed(member, "repairs")
+    return [each for each in found if isinstance(each, dict) and isinstance(each.get("time_s"), int | float)]
 
 
 def version_of(member: MemberView) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import permutations
 from typing import TYPE_CHECKING
 
+from raftkv.observability.health.readings import listed
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -20,8 +22,7 @@ def split_endpoints(reports: Sequence[Report]) -> tuple[str, ...]:
 def sides_of_split(view: ClusterView) -> Sequence[str]:
     """Endpoints or names that are known to be apart, also from what a member has found out itself. Usually empty."""
     for member in view.members:
-        apart = member.pages and member.pages.member.get("members_apart")
-        if not view.split and apart and isinstance(apart, list):
+        if not view.split and (apart := listed(member, "members_apart")):
             return [member.name, *map(str, apart)]
     return view.split
 

@@ -37,6 +37,16 @@ class Pages(NamedTuple):
     certificate: Expiry | None
     """Of the certificate with which the pages were served. None without TLS, or if the certificate was not verified."""
 
+    def listed(self, field: str) -> list[Any]:
+        """A list in /raftkv/member. Empty if it is anything else, because another release may send anything."""
+        found = self.member.get(field)
+        return found if isinstance(found, list) else []
+
+    def peer(self, member_id: int) -> dict[str, Any]:
+        """What /raftkv/member says about that peer. Empty if nothing."""
+        peers = (each for each in self.listed("peers") if isinstance(each, dict))
+        return next((each for each in peers if each.get("id") == f"{member_id:x}"), {})
+
 
 class Report(NamedTuple):
     """A member's own account of its state."""
