@@ -64,9 +64,7 @@ def _outage_of(failure: EtcdError) -> Outage:
         return Outage.TLS
     if cause is Cause.STARTING:
         return Outage.STARTING
-    if cause is Cause.REFUSED:
-        return Outage.REFUSED
-    return Outage.TIMED_OUT if has_timed_out(failure) else Outage.OTHER
+    return Outage.REFUSED if cause is Cause.REFUSED else Outage.OTHER
 
 
 def fetch_settings(client: Client) -> dict[str, str] | None:

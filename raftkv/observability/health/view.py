@@ -81,8 +81,8 @@ class Outage(Flag):
     """Why a member has sent no report. With several endpoints, there may be several reasons."""
 
     OTHER = 0
+    """Such as a timeout, which says nothing about the process."""
     REFUSED = auto()
-    TIMED_OUT = auto()
     TLS = auto()
     REPAIRING = auto()
     STARTING = auto()

@@ -37,7 +37,7 @@ def unhealthy_views(supervisor: str | None, scheme: str) -> list[ClusterView]:
     """A cluster for each finding that suggests a command."""
     third = (
         down(3),
-        down(3)._replace(error="timed out", outage=Outage.TIMED_OUT),
+        down(3)._replace(error="timed out", outage=Outage.OTHER),
         healthy(3, isLearner=True),
         healthy(3, leader=0),
         healthy(3, raftAppliedIndex=1),

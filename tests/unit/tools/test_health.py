@@ -299,7 +299,7 @@ def test_advice_that_would_not_help_is_not_given() -> None:
     assert only(findings(replaced, NOW_S, Caller())).command == "raftkv alarm disarm"
     unchecked = view(healthy(1), healthy(2), down(3), alarms=(Alarm(3, "NOSPACE"),))
     assert findings(unchecked, NOW_S, Caller())[0].text.startswith("n3 has raised the NOSPACE alarm and is not")
-    hangs = view(healthy(1), healthy(2), down(3)._replace(error="timed out", outage=Outage.TIMED_OUT))
+    hangs = view(healthy(1), healthy(2), down(3)._replace(error="timed out", outage=Outage.OTHER))
     assert only(findings(hangs, NOW_S, Caller())).command == "systemctl status raftkv"
     lost = findings(view(healthy(1, leader=0), *map(down, (2, 3, 4, 5)), leader=0), NOW_S, Caller())
     assert lost[0].remedy.startswith("Start at least 2 of n2, n3, n4, n5 again")

@@ -28,9 +28,9 @@ def without_a_stopped_member() -> dict[str, ClusterView]:
     three = [healthy(each, cannot_reach=[4, 5]) for each in (1, 2, 3)]
     cut = [healthy(1), healthy(2, cannot_reach=[3])]
     return {
-        "pause": view(*majority, silent(3, Outage.TIMED_OUT)),
-        "pause, links still up": view(healthy(1), healthy(2), silent(3, Outage.TIMED_OUT, is_connected=True)),
-        "pause of a majority": view(silent(1, Outage.TIMED_OUT), silent(2, Outage.TIMED_OUT), alone, leader=0),
+        "pause": view(*majority, silent(3, Outage.OTHER)),
+        "pause, links still up": view(healthy(1), healthy(2), silent(3, Outage.OTHER, is_connected=True)),
+        "pause of a majority": view(silent(1, Outage.OTHER), silent(2, Outage.OTHER), alone, leader=0),
         "isolate": view(*majority, alone),
         "isolate, console of the majority": view(*majority, silent(3), is_from_member=True),
         "isolate, console of the minority": view(silent(1), silent(2), alone, leader=0, is_from_member=True),
@@ -67,7 +67,7 @@ def test_between_machines_the_next_command_changes_nothing(fault: str) -> None:
         assert re.fullmatch("|systemctl status raftkv|raftkv doctor network .*", each.command)
 
 
-@pytest.mark.parametrize("outage", [Outage.TIMED_OUT, Outage.STARTING, Outage.REPAIRING])
+@pytest.mark.parametrize("outage", [Outage.OTHER, Outage.STARTING, Outage.REPAIRING])
 @pytest.mark.parametrize(
     ("supervisor", "start"),
     [("cluster", "raftkv cluster start n2 --dir=DIR"), ("compose:raftkv", "deploy/cluster.sh start n2")],

@@ -70,7 +70,6 @@ def test_unchecked_links_are_not_promised() -> None:
     ("outage", "is_from_member", "are_down"),
     [
         (Outage.REFUSED, False, True),
-        (Outage.TIMED_OUT, False, False),
         (Outage.OTHER, False, False),
         (Outage.REFUSED, True, False),  # in a container, the others' client URLs lead nowhere
     ],
@@ -88,7 +87,7 @@ def test_recovery_is_mentioned_only_if_the_others_are_known_to_be_down(
 
 @pytest.mark.parametrize(
     ("outage", "is_from_member", "claim"),
-    [(Outage.REFUSED, False, "up"), (Outage.TIMED_OUT, False, "reachable"), (Outage.REFUSED, True, "reachable")],
+    [(Outage.REFUSED, False, "up"), (Outage.OTHER, False, "reachable"), (Outage.REFUSED, True, "reachable")],
 )
 def test_members_that_may_be_cut_off_are_not_counted_as_down(outage: Outage, is_from_member: bool, claim: str) -> None:
     found = status(view(healthy(1), healthy(2), down(3)._replace(outage=outage), is_from_member=is_from_member))
