@@ -62,6 +62,39 @@ Missing are the metrics of etcd's proxy (`etcd_grpc_proxy_*`), of its old v2 sto
 |---|---|
 """
 
+ABSENT = {
+    "Single requests are not measured; see `grpc_server_handling_seconds`.": (
+        "etcd_server_range_duration_seconds",
+        "etcd_server_request_duration_seconds",
+    ),
+    "raftkv is not written in Go; see `python_info`.": ("etcd_server_go_version",),
+    "A stream between members fails only together with its connection.": ("etcd_network_server_stream_failures_total",),
+    "raftkv has no snapshot files.": (
+        "etcd_snap_fsync_duration_seconds",
+        "etcd_debugging_snap_save_total_duration_seconds",
+        "etcd_debugging_snap_save_marshalling_duration_seconds",
+    ),
+    "Part of `etcd_snap_db_save_total_duration_seconds`.": ("etcd_snap_db_fsync_duration_seconds",),
+    "Specific to bbolt; raftkv uses LMDB.": (
+        "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
+        "etcd_debugging_disk_backend_commit_spill_duration_seconds",
+        "etcd_debugging_disk_backend_commit_write_duration_seconds",
+    ),
+    "raftkv has no in-memory index.": ("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",),
+    "raftkv has no per-stream send loop.": (
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
+        "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
+        "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
+    ),
+    "The old name of `etcd_mvcc_range_total` in etcd 3.5.": ("etcd_debugging_mvcc_range_total",),
+    "A machine-wide metric; use node_exporter.": (
+        "process_network_receive_bytes_total",
+        "process_network_transmit_bytes_total",
+    ),
+}
+"""Reason -> the metrics of etcd that raftkv does not have."""
+
 
 def render() -> str:
     return "".join(_parts())
@@ -76,11 +109,8 @@ def _parts() -> Iterator[str]:
     yield BACKUP_HEAD
     yield from _table(BACKUP_FAMILIES)
     yield ABSENT_HEAD
-    by_reason: dict[str, list[str]] = {}
-    for name, why in etcd_families.ABSENT:
-        by_reason.setdefault(why, []).append(f"`{name}`")
-    for why, names in by_reason.items():
-        yield f"| {', '.join(names)} | {why} |\n"
+    for why, names in ABSENT.items():
+        yield f"| `{'`, `'.join(names)}` | {why} |\n"
 
 
 def _table(families: Iterable[Family]) -> Iterator[str]:

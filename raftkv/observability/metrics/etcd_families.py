@@ -1,14 +1,13 @@
 """The metrics of etcd. Never change their names, types, labels or buckets: dashboards and alerts depend on them.
 
-`differs` notes where a metric means something slightly different in raftkv. ABSENT lists the etcd metrics that raftkv
-does not have.
+`differs` notes where a metric means something slightly different in raftkv.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftkv.observability.metrics.family import Absent, Family, counter, exponential, gauge, histogram
+from raftkv.observability.metrics.family import Family, counter, exponential, gauge, histogram
 
 DISK_S: Final = exponential(0.001, 2, 14)
 TRANSFER_S: Final = exponential(0.1, 2, 10)
@@ -260,38 +259,5 @@ GRPC_EXTENSIVE: Final = (
     ),
 )
 """Only with --metrics=extensive."""
-
-ABSENT: Final = (
-    Absent(
-        "etcd_server_range_duration_seconds", "Single requests are not measured; see `grpc_server_handling_seconds`."
-    ),
-    Absent(
-        "etcd_server_request_duration_seconds", "Single requests are not measured; see `grpc_server_handling_seconds`."
-    ),
-    Absent("etcd_server_go_version", "raftkv is not written in Go; see `python_info`."),
-    Absent(
-        "etcd_network_server_stream_failures_total", "A stream between members fails only together with its connection."
-    ),
-    Absent("etcd_snap_fsync_duration_seconds", "raftkv has no snapshot files."),
-    Absent("etcd_snap_db_fsync_duration_seconds", "Part of `etcd_snap_db_save_total_duration_seconds`."),
-    Absent("etcd_debugging_snap_save_total_duration_seconds", "raftkv has no snapshot files."),
-    Absent("etcd_debugging_snap_save_marshalling_duration_seconds", "raftkv has no snapshot files."),
-    Absent("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "Specific to bbolt; raftkv uses LMDB."),
-    Absent("etcd_debugging_disk_backend_commit_spill_duration_seconds", "Specific to bbolt; raftkv uses LMDB."),
-    Absent("etcd_debugging_disk_backend_commit_write_duration_seconds", "Specific to bbolt; raftkv uses LMDB."),
-    Absent("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "raftkv has no in-memory index."),
-    *(
-        Absent(f"etcd_debugging_server_watch_send_loop_{each}_seconds", "raftkv has no per-stream send loop.")
-        for each in (
-            "watch_stream_duration",
-            "watch_stream_duration_per_event",
-            "control_stream_duration",
-            "progress_duration",
-        )
-    ),
-    Absent("etcd_debugging_mvcc_range_total", "The old name of `etcd_mvcc_range_total` in etcd 3.5."),
-    Absent("process_network_receive_bytes_total", "A machine-wide metric; use node_exporter."),
-    Absent("process_network_transmit_bytes_total", "A machine-wide metric; use node_exporter."),
-)
 
 ETCD_FAMILIES: Final[tuple[Family, ...]] = (*SERVER, *DISK, *NETWORK, *MVCC, *GRPC)

@@ -30,13 +30,6 @@ class Family(NamedTuple):
     """How the metric differs from etcd's, for docs/reference/metrics.md; empty if it does not."""
 
 
-class Absent(NamedTuple):
-    """A metric of etcd that raftkv does not have."""
-
-    name: str
-    why: str
-
-
 def counter(name: str, text: str, labels: tuple[str, ...] = (), differs: str = "") -> Family:
     return Family(name, Kind.COUNTER, text, labels, (), differs)
 

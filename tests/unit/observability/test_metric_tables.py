@@ -2,8 +2,8 @@
 
 import pytest
 
+from docs.generate.metrics import ABSENT
 from raftkv.observability.metrics import ALL_FAMILIES, BY_NAME
-from raftkv.observability.metrics.etcd_families import ABSENT
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
 from tests.e2e.metrics.scrape_support import listed
 
@@ -42,8 +42,9 @@ def test_all_other_metrics_have_the_raftkv_prefix() -> None:
 
 def test_missing_etcd_metrics_are_documented() -> None:
     absent = {name for name, row in listed().items() if row.absent}
-    assert {each.name for each in ABSENT} == absent | NOT_LISTED
-    assert not {each.name for each in ABSENT} & set(BY_NAME)
+    documented = {name for names in ABSENT.values() for name in names}
+    assert documented == absent | NOT_LISTED
+    assert not documented & set(BY_NAME)
 
 
 def test_names_are_unique_and_help_texts_are_one_line() -> None:
