@@ -98,19 +98,27 @@ class ObservedCall(ForwardedCall):
         self.message = message
         """For a stream, the latest request."""
 
+    def on_request(self, message: bytes) -> None:
+        self.message = message
+
+    def on_closed(self) -> None: ...
+
 
 class ObservedReceiver:
-    """Stores each request of a stream in its call."""
+    """Passes the requests and the end of a stream to its call too."""
 
-    __slots__ = ("_receiver", "_stream", "on_closed", "on_half_close", "on_writable")
+    __slots__ = ("_receiver", "_stream", "on_half_close", "on_writable")
 
     def __init__(self, stream: ObservedCall, receiver: StreamReceiver) -> None:
         self._stream = stream
         self._receiver = receiver
         self.on_half_close = receiver.on_half_close
-        self.on_closed = receiver.on_closed
         self.on_writable = receiver.on_writable
 
     def on_message(self, message: bytes) -> None:
-        self._stream.message = message
+        self._stream.on_request(message)
         self._receiver.on_message(message)
+
+    def on_closed(self) -> None:
+        self._stream.on_closed()
+        self._receiver.on_closed()

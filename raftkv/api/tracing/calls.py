@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.api.forwarded_call import ForwardedCall
+from raftkv.api.forwarded_call import ObservedCall
 from raftkv.api.tracing import operations
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
@@ -18,7 +18,7 @@ from raftkv.rpc.service import TEXT_DEADLINE, MethodKind
 
 if TYPE_CHECKING:
     from raftkv.api.tracing.spans import Span
-    from raftkv.rpc.service import Call, Release, StreamReceiver
+    from raftkv.rpc.service import Call, Release
 
 QUEUE: Final = "queue"
 APPLY: Final = "apply"
@@ -34,7 +34,7 @@ _SERVER_ERRORS: Final = frozenset(
 _GAVE_UP: Final = frozenset({Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE})
 
 
-class TracedCall(ForwardedCall):
+class TracedCall(ObservedCall):
     """A call with one request."""
 
     __slots__ = ("_has_ended", "_is_inner", "_operation", "_span", "_stages")
@@ -204,23 +204,3 @@ STREAMS: Final[Mapping[str, type[TracedCall]]] = {
     "/etcdserverpb.Lease/LeaseKeepAlive": TracedKeepAlive,
     "/etcdserverpb.Watch/Watch": TracedWatch,
 }
-
-
-class TracedReceiver:
-    """Passes the requests and the end of a stream to its call too."""
-
-    __slots__ = ("_call", "_receiver", "on_half_close", "on_writable")
-
-    def __init__(self, call: TracedCall, receiver: StreamReceiver) -> None:
-        self._call = call
-        self._receiver = receiver
-        self.on_half_close = receiver.on_half_close
-        self.on_writable = receiver.on_writable
-
-    def on_message(self, message: bytes) -> None:
-        self._call.on_request(message)
-        self._receiver.on_message(message)
-
-    def on_closed(self) -> None:
-        self._call.on_closed()
-        self._receiver.on_closed()

@@ -8,8 +8,9 @@ from dataclasses import asdict
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, cast
 
+from raftkv.api.forwarded_call import ObservedReceiver
 from raftkv.api.record_sender import Child, RecordSender
-from raftkv.api.tracing.calls import STREAMS, TracedCall, TracedReceiver
+from raftkv.api.tracing.calls import STREAMS, TracedCall
 from raftkv.api.tracing.exporter import EXIT_TIMEOUT_S
 from raftkv.api.tracing.sampler import Sampler
 from raftkv.api.tracing.spans import Parent, Span
@@ -84,7 +85,7 @@ class Tracer(RecordSender):
             if (span := self._span(method, parent, is_inner)) is None:
                 return handler(call)
             traced = STREAMS.get(method.path, TracedCall)(call, span)
-            return TracedReceiver(traced, handler(traced))
+            return ObservedReceiver(traced, handler(traced))
 
         rate = 0.0 if is_inner else self._config.sampled_per_million / 1_000_000
         return Sampler(method, handle if method.kind is MethodKind.UNARY else open_stream, rate).method
