@@ -95,9 +95,7 @@ class Responder(Protocol):
     def finish(self) -> None: ...
 
 
-class UnaryResponder:
-    """For a unary method."""
-
+class _HttpResponder:
     __slots__ = ("_exchange", "_headers", "_started")
 
     def __init__(self, exchange: HttpExchange, headers: Headers) -> None:
@@ -105,15 +103,25 @@ class UnaryResponder:
         self._headers = headers
         self._started = False
 
+    def _start(self, code: Code, text: str) -> None:
+        """Called with the first part of the body, because the HTTP status depends on whether that is an error."""
+        if not self._started:
+            self._started = True
+            self._exchange.start(HTTP_STATUS[code], _error_headers(self._headers, code, text))
+
+
+class UnaryResponder(_HttpResponder):
+    """For a unary method."""
+
+    __slots__ = ()
+
     def send(self, text: str) -> bool:
         self._exchange.respond(200, [_JSON, *self._headers], text.encode())
         return True
 
     def send_chunk(self, text: str) -> bool:
         """Send part of a response that is too large to hold in memory. `finish` completes it."""
-        if not self._started:
-            self._started = True
-            self._exchange.start(200, [_JSON, *self._headers])
+        self._start(Code.OK, "")
         return self._exchange.send(text.encode())
 
     def fail(self, code: Code, text: str) -> None:
@@ -127,18 +135,13 @@ class UnaryResponder:
             self._exchange.finish()
 
 
-class LinesResponder:
+class LinesResponder(_HttpResponder):
     """For a stream: each response is a line with a `result`. An error is the last line.
 
     Each line is sent immediately as one chunk, because some clients (etcd3gw) treat each HTTP/1.1 chunk as a line.
     """
 
-    __slots__ = ("_exchange", "_headers", "_started")
-
-    def __init__(self, exchange: HttpExchange, headers: Headers) -> None:
-        self._exchange = exchange
-        self._headers = headers
-        self._started = False
+    __slots__ = ()
 
     def send(self, text: str) -> bool:
         self._start(Code.OK, "")
@@ -152,12 +155,6 @@ class LinesResponder:
     def finish(self) -> None:
         self._start(Code.OK, "")
         self._exchange.finish()
-
-    def _start(self, code: Code, text: str) -> None:
-        """Called with the first line, because the HTTP status depends on whether that is an error."""
-        if not self._started:
-            self._started = True
-            self._exchange.start(HTTP_STATUS[code], _error_headers(self._headers, code, text))
 
 
 class WebSocketResponder:
