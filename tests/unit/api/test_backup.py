@@ -215,13 +215,11 @@ def test_malformed_request_is_rejected(story: Story) -> None:
     [("open", True, True), ("open cancel", True, False), ("request cancel quorum", False, False)],
 )
 def test_log_is_kept_for_an_open_or_recent_stream(
-    story: Story, backup: Backup, words: str, is_kept_now: bool, is_kept_after_grace: bool
+    story: Story, fake_node: FakeNode, words: str, is_kept_now: bool, is_kept_after_grace: bool
 ) -> None:
     story.play(words)
-    kept = [
-        story._node.peer_manager.log_readers.entries_to_keep(0, at_s) == NO_LIMIT
-        for at_s in (OPENED_S, OPENED_S + GRACE_S)
-    ]
+    readers = fake_node.peer_manager.log_readers
+    kept = [readers.entries_to_keep(0, at_s) == NO_LIMIT for at_s in (OPENED_S, OPENED_S + GRACE_S)]
     assert kept == [is_kept_now, is_kept_after_grace]
 
 
