@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 from raftkv.api import errors
 from raftkv.api.errors import reject, status_of
-from raftkv.api.identity import Identifier
+from raftkv.api.identity import Identifier, OnIdentified
 from raftkv.api.readers import IdentityCheck, Readers
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from raftkv.server import Node
     from raftkv.server.callbacks import Finish, Read
     from raftkv.server.maintenance.list_budget import BudgetShare
+    from raftkv.state.auth import AuthStore
 
 Request = TypeVar("Request")
 """A protobuf message."""
@@ -77,13 +78,14 @@ class ApiContext:
         """`linearizable`: the node's, or one that traces the wait."""
         config = node.config
         identifier = Identifier(node.auth, node.authenticator, by_certificate=config.client_tls.client_cert_auth)
-        self.node: Final = node
-        self.registry: Final = registry
-        self.linearizable: Final = linearizable
-        self.traffic: Final = Traffic()
-        self.readers: Final = Readers(node.auth, identifier.user_of_certificate, node.scheduler)
-        self.auth = node.auth
-        self.identify = identifier.identify
+        # mypyc checks the compiled modules as one cycle, and may reach their uses of these before it has inferred them.
+        self.node: Final[Node] = node
+        self.registry: Final[RegistryCounts] = registry
+        self.linearizable: Final[LinearizableCall] = linearizable
+        self.traffic: Final[Traffic] = Traffic()
+        self.readers: Final[Readers] = Readers(node.auth, identifier.user_of_certificate, node.scheduler)
+        self.auth: AuthStore = node.auth
+        self.identify: Callable[[Call, OnIdentified, Any], None] = identifier.identify
         self._encoder = HeaderEncoder(node.cluster_id, node.member_id)
         self._propose = WriteWindows(node.propose, config.max_waiting_requests, config.max_queue_bytes).propose
         self._max_message_bytes = config.max_request_bytes - REQUEST_HEADER_BYTES
