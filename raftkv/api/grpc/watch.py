@@ -10,7 +10,7 @@ import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.api.errors import COMPACTED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
@@ -29,7 +29,6 @@ from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchRangeEmptyError, w
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
-    from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
     from raftkv.steps import Steps
@@ -47,10 +46,15 @@ _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 _REOPEN: Final = Status(Code.UNAVAILABLE, "raftkv: permissions have changed; create the watchers again")
 
 
+class Limiter(Protocol):
+    def delay_watcher(self, call: Call, on_admitted: Callable[[], None]) -> Callable[[], object] | None:
+        """See `RateLimiter.delay_watcher`. Importing that class would be a cycle."""
+
+
 class WatchService:
     """What the streams share."""
 
-    def __init__(self, context: ApiContext, limiter: RateLimiter | None) -> None:
+    def __init__(self, context: ApiContext, limiter: Limiter | None) -> None:
         """`limiter`: delays new watchers over the rate limit."""
         node, config = context.node, context.node.config
         self.context = context
