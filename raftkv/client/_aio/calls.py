@@ -25,7 +25,15 @@ from raftkv.client._methods import AUTHENTICATE, KEEP_ALIVE, LOCAL_RANGE, MEMBER
 from raftkv.client._namespace import strip_namespace, with_namespace
 from raftkv.client._registry import Registry
 from raftkv.pb import rpc_pb2
-from raftkv.rpc.causes import TEXT_NO_RESPONSE, is_not_sent, is_starting, without_prefix
+from raftkv.rpc.causes import (
+    TEXT_NO_RESPONSE,
+    TEXT_NOT_REACHED,
+    Cause,
+    is_not_sent,
+    is_starting,
+    not_sent,
+    without_prefix,
+)
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import TEXT_DEADLINE
 
@@ -344,6 +352,8 @@ async def _exchange(member: AsyncMember, path: bytes, message: bytes, timeout_s:
     try:
         stream.send(message)
         if (response := await stream.receive(timeout_s)) is None:
+            if not stream.call.id:
+                raise RpcError(Code.UNAVAILABLE, not_sent(f"{member.endpoint} {TEXT_NOT_REACHED}"), Cause.TIMED_OUT)
             raise RpcError(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
     except BaseException:
         stream.cancel()

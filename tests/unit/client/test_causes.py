@@ -7,14 +7,17 @@ import socket
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from raftkv.client import Client
 from raftkv.client._endpoints import parse_endpoints
-from raftkv.client._errors import Unavailable, has_timed_out, is_absent
+from raftkv.client._errors import Unavailable, cause_in, has_timed_out, is_absent
 from raftkv.client._io.aio import AsyncMember
 from raftkv.client._io.blocking import Member
-from raftkv.rpc.causes import Cause, cause_of, is_not_sent
+from raftkv.rpc.causes import Cause, cause_of, is_not_sent, not_sent
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.tls.contexts import TlsSettings, client_tls
@@ -81,3 +84,25 @@ def test_the_text_decides_nothing(cause: Cause) -> None:
     failure.__cause__ = RpcError(Code.UNAVAILABLE, failure.text, cause)
     assert is_absent(failure) is (cause not in (Cause.NONE, Cause.CERTIFICATE, Cause.TLS))
     assert has_timed_out(failure) is (cause is Cause.TIMED_OUT)
+
+
+@pytest.mark.parametrize(
+    ("stream_id", "text", "cause"),
+    [(0, "Connection refused", Cause.REFUSED), (1, "did not respond in time", Cause.NONE)],
+)
+def test_a_keep_alive_that_is_cut_short_reports_the_earlier_failure_unless_it_was_sent(
+    monkeypatch: pytest.MonkeyPatch, stream_id: int, text: str, cause: Cause
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 1.0)
+
+    def pass_the_deadline(_timeout_s: float) -> None:
+        clock.monotonic = lambda: 2 * TIMEOUT_S
+
+    refused = RpcError(Code.UNAVAILABLE, not_sent("Connection refused"), Cause.REFUSED)
+    streams = [Mock(receive=Mock(side_effect=refused)), Mock(receive=pass_the_deadline, call=Mock(id=stream_id))]
+    monkeypatch.setattr(Member, "stream", Mock(side_effect=streams))
+    monkeypatch.setattr("raftkv.client._sync.calls.time", clock)
+    monkeypatch.setattr("raftkv.client._sync.calls.sleep", lambda _seconds: None)
+    with pytest.raises(Unavailable, match=text) as raised:
+        Client("host", timeout=TIMEOUT_S, wait_for_ready=True).leases.keep_alive(1)
+    assert cause_in(raised.value) is cause

@@ -27,6 +27,8 @@ CREATED = 7
 
 
 class FakeStream:
+    call = SimpleNamespace(id=1)
+
     def __init__(self, member: FakeMember, path: bytes, metadata: Any) -> None:
         self.member, self.path, self._token = member, path, dict(metadata).get("token")
         self.on_ready = lambda: None
