@@ -190,11 +190,6 @@ class AsyncCalls:
         self.timeout_s: Final = timeout_s
         self.namespace: Final = namespace
 
-    @property
-    def _attempt_s(self) -> float:
-        """After this long without a response, an idempotent call moves on to another member."""
-        return max(self.timeout_s / len(self.cluster.members), min(MIN_ATTEMPT_S, self.timeout_s))
-
     async def call(self, method: Method[R], request: Message, member: AsyncMember | None = None) -> R:
         """Call `method`, on `member` only if one is given. Raises EtcdError."""
         cluster = self.cluster
@@ -203,16 +198,7 @@ class AsyncCalls:
         if cluster.refresh_s:
             cluster.keep_refreshing()
         message = (with_namespace(self.namespace, request) if self.namespace else request).SerializeToString()
-        target = cluster.member if member is None else member
-        metadata = cluster.leader_metadata if method.needs_leader else cluster.metadata
-        timeout_s = self._attempt_s if method.repeatable and member is None else self.timeout_s
-        send = _exchange if method.path == KEEP_ALIVE.path else AsyncMember.unary
-        started = time.monotonic()
-        try:
-            received = await send(target, method.path, message, timeout_s, metadata)
-        except RpcError as error:
-            attempt = _Attempt(error, target, metadata)
-            received = await self._retry(method, message, member, attempt, started + self.timeout_s)
+        received = await self._send(method, message, member)
         cluster.was_reached = True
         response = method.response.FromString(received)
         if self.namespace:
@@ -277,14 +263,8 @@ class AsyncCalls:
         user, password = cluster.credentials
         password = password() if callable(password) else password
         request = rpc_pb2.AuthenticateRequest(name=user, password=password).SerializeToString()
-        started = time.monotonic()
-        target = cluster.member
         try:
-            try:
-                response = await target.unary(AUTHENTICATE.path, request, self._attempt_s, _NEEDS_LEADER)
-            except RpcError as error:
-                attempt = _Attempt(error, target, _NEEDS_LEADER)
-                response = await self._retry(AUTHENTICATE, request, None, attempt, started + self.timeout_s)
+            response = await self._send(AUTHENTICATE, request, None)
         except Refused as rejected:
             if rejected.text != _AUTH_NOT_ENABLED:
                 raise
@@ -292,16 +272,17 @@ class AsyncCalls:
         else:
             cluster.set_token(AUTHENTICATE.response.FromString(response).token)
 
-    async def _retry(
-        self, method: Method[R], message: bytes, member: AsyncMember | None, failed: _Attempt, deadline: float
-    ) -> bytes:
-        """Retry after the first attempt has failed."""
+    async def _send(self, method: Method[R], message: bytes, member: AsyncMember | None) -> bytes:
+        """Make attempts until one gets a response, or no further one is safe or in time. Raises EtcdError."""
         cluster = self.cluster
+        deadline = time.monotonic() + self.timeout_s
+        failed = await self._attempt(method, message, member, self.timeout_s)
+        if isinstance(failed, bytes):
+            return failed
         pause_s = MIN_BACKOFF_S
         tried = not_here = logins = 0
         awaits_server = False
         error_type: type[EtcdError] = Unavailable
-        send = _exchange if method.path == KEEP_ALIVE.path else AsyncMember.unary
         while True:
             error = failed.error
             outcome = failed.outcome(method)
@@ -330,19 +311,33 @@ class AsyncCalls:
                         raise error_type(failed.text, error.code) from error
                     await sleep(pause_s)
                     pause_s = min(2 * pause_s, MAX_BACKOFF_S)
-            target = cluster.member if member is None else member
-            metadata = cluster.leader_metadata if method.needs_leader else cluster.metadata
             left_s = deadline - time.monotonic()
             if left_s <= 0 or cluster.closed_at > deadline - self.timeout_s:
                 raise error_type(failed.text, error.code) from error
-            if method.repeatable and member is None:
-                left_s = min(left_s, self._attempt_s)
-            try:
-                return await send(target, method.path, message, left_s, metadata)
-            except RpcError as again:
-                if tried >= len(cluster.members) and time.monotonic() >= deadline and is_not_sent(again.text):
-                    raise error_type(failed.text, error.code) from error  # it was cut short, and hides the cause
-                failed = _Attempt(again, target, metadata)
+            again = await self._attempt(method, message, member, left_s)
+            if isinstance(again, bytes):
+                return again
+            if tried >= len(cluster.members) and time.monotonic() >= deadline and is_not_sent(again.error.text):
+                raise error_type(failed.text, error.code) from error  # it was cut short, and hides the cause
+            failed = again
+
+    async def _attempt(
+        self, method: Method[R], message: bytes, member: AsyncMember | None, timeout_s: float
+    ) -> bytes | _Failure:
+        cluster = self.cluster
+        if member is None:
+            member = cluster.member
+            if method.repeatable:  # it moves on to another member after its share of the time
+                timeout_s = min(timeout_s, max(self.timeout_s / len(cluster.members), MIN_ATTEMPT_S))
+        metadata = cluster.leader_metadata if method.needs_leader else cluster.metadata
+        if method is AUTHENTICATE:
+            metadata = _NEEDS_LEADER  # without the token that it replaces
+        try:
+            if method.path == KEEP_ALIVE.path:
+                return await _exchange(member, method.path, message, timeout_s, metadata)
+            return await member.unary(method.path, message, timeout_s, metadata)
+        except RpcError as error:
+            return _Failure(error, member, metadata)
 
 
 async def _exchange(member: AsyncMember, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
@@ -362,7 +357,7 @@ async def _exchange(member: AsyncMember, path: bytes, message: bytes, timeout_s:
     return response
 
 
-class _Attempt(NamedTuple):
+class _Failure(NamedTuple):
     """A failed attempt at a call."""
 
     error: RpcError

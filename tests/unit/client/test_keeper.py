@@ -143,7 +143,6 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     clock = SimpleNamespace()
     clock.clock_gettime = lambda which: {time.CLOCK_BOOTTIME: world.now}[which]
     monkeypatch.setattr(_lease_state, "time", clock)
-    monkeypatch.setattr("raftkv.client._sync.calls.Member.unary", FakeMember.unary)
     return world
 
 
