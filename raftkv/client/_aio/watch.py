@@ -19,7 +19,7 @@ from raftkv.rpc.service import TEXT_CANCELLED
 if TYPE_CHECKING:
     from raftkv.client._aio.calls import AsyncCalls
     from raftkv.client._io.aio import AsyncMember, AsyncStream
-    from raftkv.client._values import Event
+    from raftkv.client._values import Event, Header
 
 IDLE_S: Final = 60.0
 """After this long without a change, request a progress notification, so that a new stream does not resume from a
@@ -93,12 +93,9 @@ class AsyncWatch:
         deadline = None if timeout is None else time.monotonic() + timeout
         left_s = timeout  # 0 only polls
         while not self._events:
-            if self._is_closed or (left_s is not None and left_s < 0 and self._is_quiet):
-                await self._yield_if_closed()
+            if (response := await self.next_answer(left_s)) is None:
                 return None
-            response = await self._advance(left_s)
-            if response is not None:
-                self._events.extend(response.events)
+            self._events.extend(response.events)
             left_s = _left_s(deadline)
         return self._events.popleft()
 
@@ -111,7 +108,8 @@ class AsyncWatch:
             if response is not None:
                 return response
             left_s = _left_s(deadline)
-        await self._yield_if_closed()
+        if self._is_closed:
+            await sleep(0)  # a caller that mistakes the end for a timeout must not starve other tasks or greenlets
         return None
 
     def request_progress(self) -> None:
@@ -132,10 +130,10 @@ class AsyncWatch:
 
     # --- internal
 
-    async def _yield_if_closed(self) -> None:
-        """A caller that mistakes the end for a timeout and asks again must not starve other tasks or greenlets."""
-        if self._is_closed:
-            await sleep(0)
+    async def _read_header(self, *, serializable: bool = False) -> Header:
+        """The current revision, from a read that a watcher of these keys is permitted. Raises EtcdError."""
+        request = range_request(self._reader.first, keys_only=True, serializable=serializable)
+        return header_of((await self._calls.call(LOCAL_RANGE if serializable else RANGE, request)).header)
 
     def _drop_stream(self) -> None:
         stream, self._stream = self._stream, None
@@ -148,11 +146,9 @@ class AsyncWatch:
         if not self._has_started:
             self._calls.cluster.watches.add(self)
             # If the revision is given, any member that responds will do, even a lagging one.
-            is_given = self._reader.next_revision > 0
-            request = range_request(self._reader.first, keys_only=True, serializable=is_given)
-            response = await self._calls.call(LOCAL_RANGE if is_given else RANGE, request)
-            self._reader.next_revision = self._reader.next_revision or response.header.revision + 1
-            self._reader.start_after(header_of(response.header))
+            header = await self._read_header(serializable=self._reader.next_revision > 0)
+            self._reader.next_revision = self._reader.next_revision or header.revision + 1
+            self._reader.start_after(header)
             self._has_started = True
 
     async def _advance(self, timeout_s: float | None) -> WatchAnswer | None:
@@ -189,32 +185,30 @@ class AsyncWatch:
             # Raised by a signal handler: a new stream will deliver these changes again.
             self._drop_stream()
             raise
-        if self._reader.rejection is not None:
-            await self._on_rejection(self._reader.rejection)
+        await self._handle_rejection()
         return response
 
     async def _check_history(self) -> None:
         try:
-            newest = (await self._calls.call(RANGE, range_request(self._reader.first, keys_only=True))).header
+            newest = await self._read_header()
         except Unavailable:
             await sleep(MIN_BACKOFF_S)
             return  # no event is delivered until a later attempt succeeds
         self._is_quiet = False
-        self._reader.check_history(header_of(newest))
-        if self._reader.rejection is not None:
-            await self._on_rejection(self._reader.rejection)
+        self._reader.check_history(newest)
+        await self._handle_rejection()
 
     async def _request_progress(self, stream: AsyncStream) -> WatchAnswer | None:
         """Returns a progress response if the server would send none: it stays silent until it reaches the start
         revision."""
         if not self._reader.has_reached_start:
             try:
-                newest = (await self._calls.call(RANGE, range_request(self._reader.first, keys_only=True))).header
+                newest = await self._read_header()
             except Unavailable:
                 return None  # retried after the next message
             if newest.revision < self._reader.next_revision:
                 self._wants_progress = False
-                return WatchAnswer(header_of(newest), ())
+                return WatchAnswer(newest, ())
         self._wants_progress = False
         stream.send(self._reader.progress_request())
         return None
@@ -256,13 +250,14 @@ class AsyncWatch:
         except Unavailable:
             await sleep(MAX_BACKOFF_S)
 
-    async def _on_rejection(self, reason: RpcError | Compacted) -> None:
-        """The server has cancelled this watch, but not the stream."""
-        self._reader.rejection = None
+    async def _handle_rejection(self) -> None:
+        """The server may cancel this watch without ending the stream."""
+        reason, self._reader.rejection = self._reader.rejection, None
         if isinstance(reason, Compacted):
             await self.close()
             raise reason
-        await self._recover(reason)
+        if reason is not None:
+            await self._recover(reason)
 
 
 def _left_s(deadline: float | None) -> float | None:
