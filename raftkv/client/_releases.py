@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from raftkv.client._interval import TO_THE_END
+from raftkv.client._interval import is_before
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -56,4 +56,4 @@ def _deletes(request: Message, response: Message | None) -> Iterator[rpc_pb2.Del
 def _covers(delete: rpc_pb2.DeleteRangeRequest, key: bytes) -> bool:
     if not delete.range_end:
         return key == delete.key
-    return delete.key <= key and (delete.range_end == TO_THE_END or key < delete.range_end)
+    return delete.key <= key and is_before(key, delete.range_end)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.config.urls import Url
 from raftkv.proxy.writes import WriteDetector
+from raftkv.rpc.causes import Cause, cause_of
 from raftkv.rpc.http2.frames import Http2Error
 
 if TYPE_CHECKING:
@@ -115,8 +116,7 @@ class ResponseDropper:
         try:
             yield
         except OSError as failure:
-            reason = getattr(failure, "reason", None) or ""
-            if "CERTIFICATE" in reason or "UNKNOWN_CA" in reason:
+            if cause_of(failure) is Cause.CERTIFICATE:
                 self._warn(f"TLS with {peer} failed: {failure}. Check the certificates of both sides")
 
 

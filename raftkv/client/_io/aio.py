@@ -48,19 +48,15 @@ class AsyncMember:
         self._tls: Final = tls if endpoint.is_tls else None
         self._connect_timeout_s: Final = connect_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._channel: Channel | None = None
-        """For unary calls."""
         self._lanes: list[_Lane] = []
-        """That of `_channel`, and those that were added when it had no room for a stream."""
+        """The first also carries the unary calls. Others are added when there is no room for a stream."""
         self._server_limit = 2 * MAX_STREAMS
         """What the server has announced last."""
 
     async def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
         """Raises RpcError. Its text starts with TEXT_NOT_SENT if the request has not left this process."""
-        loop = asyncio.get_running_loop()
-        channel = self._channel
-        if channel is None or loop is not self._loop:
-            channel = self._open(loop)
+        loop = self._running_loop()
+        channel = (self._lanes[0] if self._lanes else self._add_lane(loop)).channel
         response: asyncio.Future[bytes] = loop.create_future()
         call = channel.unary(path, message, settle_call, response, timeout_s, metadata)
         if not call.id:
@@ -80,9 +76,9 @@ class AsyncMember:
 
     def stream(self, path: bytes, metadata: Metadata) -> AsyncStream:
         """Returns immediately. If the member cannot be reached, the stream ends with that error."""
-        loop = asyncio.get_running_loop()
-        if self._channel is None or loop is not self._loop:
-            self._open(loop)
+        loop = self._running_loop()
+        if not self._lanes:
+            self._add_lane(loop)
         stream = AsyncStream(loop, self._lane_with_room(loop), path, metadata)
         if not stream.call.id:
             self._limit_waiting(loop, stream.call)
@@ -112,14 +108,15 @@ class AsyncMember:
         that a busy server does not have to restart the TLS handshake."""
         loop.call_later(self._connect_timeout_s, _cancel_unsent, call)
 
-    def _open(self, loop: asyncio.AbstractEventLoop) -> Channel:
-        """Open a channel on this loop, and drop the channel of any earlier loop, which no longer runs."""
-        self._loop, self._lanes = loop, []
-        self._channel = self._add_lane(loop).channel
-        return self._channel
+    def _running_loop(self) -> asyncio.AbstractEventLoop:
+        """Drops the channels of any earlier loop, which no longer runs."""
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop:
+            self._loop, self._lanes = loop, []
+        return loop
 
     async def close(self) -> None:
-        lanes, self._lanes, self._channel = self._lanes, [], None
+        lanes, self._lanes = self._lanes, []
         if lanes and self._loop is asyncio.get_running_loop():
             for lane in lanes:
                 lane.channel.close()
@@ -248,17 +245,15 @@ class AsyncSignal:
 
 async def run_to_completion(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run `work` to completion, even if the caller is cancelled."""
-    task = asyncio.get_running_loop().create_task(work())
-    try:
-        await asyncio.shield(task)
-    except asyncio.CancelledError:
-        await asyncio.wait([task])
-        raise
+    await _completed(asyncio.get_running_loop().create_task(work()))
 
 
 async def in_thread(work: Callable[[], T]) -> T:
     """Run blocking `work` in a thread, to completion even if the caller is cancelled."""
-    done = asyncio.get_running_loop().run_in_executor(None, work)
+    return await _completed(asyncio.get_running_loop().run_in_executor(None, work))
+
+
+async def _completed(done: asyncio.Future[T]) -> T:
     try:
         return await asyncio.shield(done)
     except asyncio.CancelledError:

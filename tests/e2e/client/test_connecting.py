@@ -77,7 +77,7 @@ async def test_call_in_flight_does_not_reopen_a_closed_client(endpoint: str) -> 
         await asyncio.sleep(0)
     with pytest.raises(Unavailable):
         await reading
-    assert client._calls.cluster.member._channel is None
+    assert not client._calls.cluster.member._lanes
     assert await client.get("a") is not None
     await client.close()
 
