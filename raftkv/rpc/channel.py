@@ -60,9 +60,6 @@ class Channel:
     reached.
     """
 
-    max_message_bytes: Final = 2**31 - 1
-    """Of a response."""
-
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,

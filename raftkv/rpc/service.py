@@ -76,7 +76,6 @@ class Call(Protocol):
         """The first value of a lower-case key, or None.
 
         Bytes that are not UTF-8 appear as lone surrogates (`surrogateescape`), so that a handler can recognise them.
-        The value of a `-bin` key is base64-decoded first, and then treated in the same way.
         """
 
     def when_closed(self, callback: Callable[[], None]) -> None:

@@ -47,7 +47,6 @@ class _CallOwner:
 
     limits: Final = _LIMITS
     deadlines: Final = Deadlines(lambda: None)
-    max_message_bytes: Final = 2**31 - 1
 
     def on_call_ended(self) -> None:
         """No call waits for a free stream."""

@@ -28,9 +28,11 @@ if TYPE_CHECKING:
     from raftkv.rpc.deadlines import Deadlines
     from raftkv.rpc.limits import Limits
 
-Metadata = tuple[tuple[str, str | bytes], ...]
+Metadata = tuple[tuple[str, str], ...]
 OnDone = Callable[[Any, Code, str, bytes], None]
 """on_done(context, code, text, response). `response` is empty unless the code is OK."""
+
+MAX_RESPONSE_BYTES: Final = 2**31 - 1
 
 _HTTP_TO_CODE: Final = {
     400: Code.INTERNAL,
@@ -54,7 +56,7 @@ _RESET_TO_CODE: Final = {
 class ResponseHead:
     """A decoded header block of a response, shared by all responses with the same block."""
 
-    __slots__ = ("code", "gzip", "is_grpc", "malformed", "status", "text")
+    __slots__ = ("code", "is_grpc", "malformed", "status", "text")
 
     def __init__(self, headers: list[Header]) -> None:
         self.malformed = False
@@ -63,7 +65,6 @@ class ResponseHead:
         self.code: Code | None = None
         """None without grpc-status. UNKNOWN for a number that gRPC does not define."""
         self.text = ""
-        self.gzip = False
         self.is_grpc = False
         try:
             fields = check_response(headers)
@@ -82,8 +83,6 @@ class ResponseHead:
                 self.text = percent_decode(value)
             elif name == b"content-type":
                 self.is_grpc = is_grpc_content_type(value)
-            elif name == b"grpc-encoding":
-                self.gzip = value == b"gzip"
 
 
 class StreamClient(Protocol):
@@ -105,9 +104,6 @@ class CallOwner(Protocol):
     def limits(self) -> Limits: ...
 
     @property
-    def max_message_bytes(self) -> int: ...
-
-    @property
     def deadlines(self) -> Deadlines: ...
 
     def on_call_ended(self) -> None: ...
@@ -120,7 +116,6 @@ class ClientCall(Stream):
     """Base class of unary and streaming calls. `id` is 0 until the call has a stream."""
 
     __slots__ = (
-        "_gzip",
         "_reader",
         "_responded",
         "cause",
@@ -146,7 +141,6 @@ class ClientCall(Stream):
         self.done = False
         self.cause: Cause = Cause.NONE
         self._responded = False
-        self._gzip = False
         self._reader: MessageReader | None = None
 
     def attach(self, connection: Http2Connection[ClientCall], stream_id: int, head: bytes) -> None:
@@ -187,7 +181,6 @@ class ClientCall(Stream):
             if not head.is_grpc:
                 self._end(Code.UNKNOWN, "malformed header: missing HTTP content-type", end_stream)
                 return
-            self._gzip = head.gzip
             if not end_stream:
                 return
         elif not end_stream or head.malformed or head.status is not None:
@@ -240,7 +233,7 @@ class ClientCall(Stream):
 
     def _read(self, payload: bytes | memoryview) -> None:
         if self._reader is None:
-            self._reader = MessageReader(self.channel.max_message_bytes, self._gzip)
+            self._reader = MessageReader(MAX_RESPONSE_BYTES, gzip=False)
         try:
             for message in self._reader.feed(payload):
                 self._on_message(message)

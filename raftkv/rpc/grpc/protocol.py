@@ -6,8 +6,6 @@ PROTOCOL-HTTP2 and uses the error texts of grpc-go. Independent of connections.
 
 from __future__ import annotations
 
-import base64
-import binascii
 import zlib
 from collections.abc import Iterable, Iterator
 from struct import Struct
@@ -86,19 +84,8 @@ def metadata_text(fields: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     """First value of each key, as `Call.metadata` returns it."""
     found: dict[str, str] = {}
     for name, value in fields:
-        key = name.decode("ascii", "surrogateescape")
-        if key not in found:
-            raw = decode_bin(value) if key.endswith("-bin") else value
-            found[key] = raw.decode("utf-8", "surrogateescape")
+        found.setdefault(name.decode("ascii", "surrogateescape"), value.decode("utf-8", "surrogateescape"))
     return found
-
-
-def decode_bin(value: bytes) -> bytes:
-    """A `-bin` value: base64 with or without padding. A value that is not base64 is returned as it is."""
-    try:
-        return base64.b64decode(value + b"=" * (-len(value) % 4), validate=True)
-    except binascii.Error:
-        return value
 
 
 SHORT_PART_BYTES: Final = 2048

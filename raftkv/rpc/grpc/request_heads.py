@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from typing import TYPE_CHECKING, Final
 
 from raftkv.rpc.grpc.protocol import CONTENT_TYPE, format_timeout
@@ -44,11 +43,8 @@ class RequestHeads:
         return block
 
     def _fields(self, path: bytes, metadata: Metadata) -> list[tuple[bytes, bytes]]:
-        fields = [*self._first, (b":path", path), *self._last]
-        for key, value in metadata:
-            raw = value if isinstance(value, bytes) else value.encode("utf-8")
-            fields.append((key.encode("ascii"), base64.b64encode(raw) if key.endswith("-bin") else raw))
-        return fields
+        encoded = [(key.encode("ascii"), value.encode("utf-8")) for key, value in metadata]
+        return [*self._first, (b":path", path), *self._last, *encoded]
 
     def _encode_timeout(self, timeout_s: float) -> bytes:
         if len(self._timeouts) >= MAX_CACHED_TIMEOUTS:

@@ -123,9 +123,9 @@ async def test_errors_metadata_and_deadlines(channel: Channel, service: EchoServ
     with pytest.raises(RpcError) as caught:
         await channel.unary_future(b"/test.Echo/Fail", "09né %41\n".encode())
     assert (caught.value.code, caught.value.text) == (Code.FAILED_PRECONDITION, "né %41\n")
-    metadata = (("token", "t"), ("x-bin", b"bytes"))
-    reply = await channel.unary_future(b"/test.Echo/Meta", b"token,x-bin", metadata=metadata)
-    assert reply == b"['t', 'bytes']"
+    metadata = (("token", "t"), ("hasleader", "true"))
+    reply = await channel.unary_future(b"/test.Echo/Meta", b"token,hasleader", metadata=metadata)
+    assert reply == b"['t', 'true']"
     timeout_s = EXPIRES_S
     while not service.held:  # on a busy machine a call may expire before it arrives
         with pytest.raises(RpcError) as caught:

@@ -90,8 +90,8 @@ async def test_a_handler_that_raises_fails_only_its_call(server: Server, channel
 
 async def test_py_03_metadata(channel: grpc.aio.Channel) -> None:
     metadata = (("token", "abc"), ("hasleader", "true"), ("raw-bin", b"bin"), ("token", "second"))
-    reply = await channel.unary_unary("/test.Echo/Meta")(b"token,hasleader,raw-bin,missing", metadata=metadata)
-    assert reply == b"['abc', 'true', 'bin', None]"
+    reply = await channel.unary_unary("/test.Echo/Meta")(b"token,hasleader,missing", metadata=metadata)
+    assert reply == b"['abc', 'true', None]"
 
 
 async def test_each_call_has_its_own_identity(channel: grpc.aio.Channel, service: EchoService) -> None:
