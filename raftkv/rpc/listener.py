@@ -557,7 +557,7 @@ class _ServerProtocol(asyncio.Protocol):
         session: Any = self._transport.get_extra_info("ssl_object")
         if session is not None:
             is_http2 = session.selected_alpn_protocol() == ALPN_HTTP2
-        elif not first.startswith(PREFACE[: len(first)]) and not PREFACE.startswith(first[: len(PREFACE)]):
+        elif not PREFACE.startswith(first[: len(PREFACE)]):
             is_http2 = False
         elif len(first) < len(PREFACE):
             return None
@@ -568,11 +568,8 @@ class _ServerProtocol(asyncio.Protocol):
         if is_http2 and self._is_spare and session is None:
             transport.abort()
             return None
-        peer, is_tls, common_name = (
-            address_of(transport.get_extra_info("peername")),
-            session is not None,
-            _common_name(transport),
-        )
+        peer, is_tls = address_of(transport.get_extra_info("peername")), session is not None
+        common_name = _common_name(transport)
         now = self._loop.time()
         if is_http2:
             request_step = None if self._listener.scheduler is None else self._request_step
@@ -674,26 +671,15 @@ class _LingeringClose:
     acknowledged all our output.
     """
 
-    __slots__ = ("_connection", "_is_silent", "_transport", "_until", "finished")
-
     def __init__(self, connection: _Connection, transport: asyncio.Transport, until: float) -> None:
         self._connection = connection
         self._transport = transport
         self._until = until
         self._is_silent = True
         self.finished = False
-
-    @property
-    def is_interrupted(self) -> bool:
-        return False
-
-    @property
-    def has_backlog(self) -> bool:
-        return False
-
-    @property
-    def idle_until(self) -> float:
-        return 0.0
+        self.is_interrupted = False
+        self.has_backlog = False
+        self.idle_until = 0.0
 
     def receive_data(self, data: bytes, now: float) -> None:
         self._is_silent = False

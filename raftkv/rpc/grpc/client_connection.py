@@ -30,8 +30,8 @@ class ClientConnection(Http2Connection[ClientCall]):
         "_header_cache",
         "_next_stream_id",
         "_on_ready",
-        "_peer_max_streams",
         "_reader",
+        "max_streams",
         "writer",
     )
 
@@ -53,7 +53,8 @@ class ClientConnection(Http2Connection[ClientCall]):
         self._header_cache: dict[bytes, ResponseHead] = self._reader.cache
         self.writer = HeaderWriter()
         self._next_stream_id = 1
-        self._peer_max_streams = frames.MAX_STREAM_ID
+        self.max_streams: int = frames.MAX_STREAM_ID
+        """How many open streams the server allows."""
 
     def _on_ping(self, opaque: bytes) -> None:
         self._flood_limits["pings"].hit(self.now)
@@ -65,13 +66,8 @@ class ClientConnection(Http2Connection[ClientCall]):
         return not (self.closing or self.closed or self.peer_gone or self._next_stream_id > frames.MAX_STREAM_ID)
 
     @property
-    def max_streams(self) -> int:
-        """How many open streams the server allows."""
-        return self._peer_max_streams
-
-    @property
     def has_capacity(self) -> bool:
-        return len(self.streams) < self._peer_max_streams
+        return len(self.streams) < self.max_streams
 
     @property
     def finished(self) -> bool:
@@ -149,16 +145,13 @@ class ClientConnection(Http2Connection[ClientCall]):
 
     def _on_setting(self, key: int, value: int) -> None:
         if key == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
-            self._peer_max_streams = value
+            self.max_streams = value
             if self._settings_seen:
                 self._on_ready()
         elif key == frames.SETTINGS_HEADER_TABLE_SIZE:
             self.writer.resize_table(value)
         elif key == frames.SETTINGS_ENABLE_PUSH and value:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a server may not enable push")
-
-    def _on_pong(self, opaque: bytes) -> None:
-        """Nothing to do: `on_tick` treats any received byte as a sign of life."""
 
     def _on_goaway(self, last_stream_id: int, code: int, debug: bytes) -> None:
         """The server has not processed calls beyond the last id, and will not."""

@@ -240,9 +240,6 @@ class ServerConnection(Http2Connection[ServerStream]):
         if opaque == _DRAIN_PING and self._drain_started_at is not None:
             self._stop_accepting()
 
-    def _on_goaway(self, last_stream_id: int, code: int, debug: bytes) -> None:
-        """Nothing to do: the client opens no more streams, and its calls are still served."""
-
     def _stop_accepting(self) -> None:
         if self._accept_until == frames.MAX_STREAM_ID:
             self._accept_until = self.last_peer_stream

@@ -16,13 +16,7 @@ from raftkv.rpc.grpc.protocol import (
     parse_timeout,
     unsupported_encoding_trailers,
 )
-from raftkv.rpc.http2.headers import (
-    Header,
-    HeaderFields,
-    MalformedHeadersError,
-    check_request,
-    check_request_trailers,
-)
+from raftkv.rpc.http2.headers import Header, HeaderFields, MalformedHeadersError, check_request, is_request_trailers
 from raftkv.rpc.http_exchange import HttpHandler
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.request_budget import RequestBudget
@@ -127,7 +121,7 @@ class ServerContext:
         try:
             head.fields = check_request(list(headers))
         except MalformedHeadersError:
-            head.is_trailers = _is_trailers(headers)
+            head.is_trailers = is_request_trailers(list(headers))
             return head
         fields = dict(reversed(head.fields.fields))
         if not is_grpc_content_type(fields.get(b"content-type", b"")):
@@ -149,14 +143,6 @@ class ServerContext:
             head.gzip = encoding == b"gzip"
             head.fast = method.kind is MethodKind.UNARY and head.fields.content_length is None
         return head
-
-
-def _is_trailers(headers: tuple[Header, ...]) -> bool:
-    try:
-        check_request_trailers(list(headers))
-    except MalformedHeadersError:
-        return False
-    return True
 
 
 class ConnectionInfo:

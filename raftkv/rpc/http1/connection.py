@@ -396,10 +396,10 @@ class Http1Connection:
             self._queued_bytes += len(data)
             self._wake()
 
-    def _guard(self, function: Callable[..., None], *args: object) -> None:
+    def _guard(self, function: Callable[[], None]) -> None:
         """Run a handler's callback. An exception from it is a bug: log it and close the connection."""
         try:
-            function(*args)
+            function()
         except Exception:
             self._stats.handler_errors += 1
             logger.exception("HTTP handler raised an exception", extra={"kv": {"peer": self._peer}})

@@ -130,7 +130,6 @@ class Http2Connection(Generic[S]):
         "peer_gone",
         "stats",
         "stream_refill_bytes",
-        "stream_window_bytes",
         "streams",
     )
 
@@ -167,7 +166,6 @@ class Http2Connection(Generic[S]):
         self.partial_bytes = 0
         """Incomplete messages and pending large requests of all streams. Bounded by Limits.max_partial_bytes."""
         self.last_received_at = now
-        self.stream_window_bytes = limits.recv_window_bytes
         self.first_window_bytes: int = FIRST_WINDOW_BYTES if limits.request_budget_bytes else limits.recv_window_bytes
         self.stream_refill_bytes = self.first_window_bytes // 2
         # The connection's window can grow beyond the default, but not shrink below it (section 6.9.2).
@@ -351,7 +349,7 @@ class Http2Connection(Generic[S]):
 
     def refill(self, stream: Stream, size_bytes: int = 0) -> None:
         """Open the stream's receive window to this size, by default its full one."""
-        size_bytes = size_bytes or self.stream_window_bytes
+        size_bytes = size_bytes or self.limits.recv_window_bytes
         self.outbox.control(frames.window_update(stream.id, size_bytes - stream.recv_window))
         stream.recv_window = size_bytes
 
@@ -391,10 +389,10 @@ class Http2Connection(Generic[S]):
         self.outbox.control(frames.ping(opaque, ack=True))
 
     def _on_pong(self, opaque: bytes) -> None:
-        raise NotImplementedError
+        """A keepalive ping needs nothing here: any received byte is a sign of life."""
 
     def _on_goaway(self, last_stream_id: int, code: int, debug: bytes) -> None:
-        raise NotImplementedError
+        """A server needs nothing here: the client opens no more streams, and its calls are still served."""
 
     def _on_first_settings(self) -> None:
         """The peer's first SETTINGS have been applied."""

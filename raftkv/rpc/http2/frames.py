@@ -51,8 +51,7 @@ MAX_STREAM_ID: Final = 2**31 - 1
 HEADER: Final = Struct(">IBI")
 """Length and type in one word, flags, stream id: `(length << 8 | type, flags, stream_id)`."""
 
-_RST: Final = Struct(">IBII")
-_WINDOW: Final = Struct(">IBII")
+_ONE_WORD: Final = Struct(">IBII")
 _PING: Final = Struct(">IB4x8s")
 _GOAWAY: Final = Struct(">IB4xII")
 _SETTING: Final = Struct(">HI")
@@ -91,11 +90,11 @@ def frame(frame_type: int, flags: int, stream_id: int, payload: bytes = b"") -> 
 
 
 def rst_stream(stream_id: int, code: int) -> bytes:
-    return _RST.pack(4 << 8 | RST_STREAM, 0, stream_id, code)
+    return _ONE_WORD.pack(4 << 8 | RST_STREAM, 0, stream_id, code)
 
 
 def window_update(stream_id: int, increment: int) -> bytes:
-    return _WINDOW.pack(4 << 8 | WINDOW_UPDATE, 0, stream_id, increment)
+    return _ONE_WORD.pack(4 << 8 | WINDOW_UPDATE, 0, stream_id, increment)
 
 
 def ping(opaque: bytes, ack: bool) -> bytes:

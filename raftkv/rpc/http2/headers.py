@@ -218,9 +218,13 @@ def check_response(headers: list[Header]) -> HeaderFields:
     return HeaderFields(headers, _RESPONSE_PSEUDO, is_request=False)
 
 
-def check_request_trailers(headers: list[Header]) -> None:
-    """Raises MalformedHeadersError, also for pseudo-fields, which trailers may not have (section 8.1)."""
-    HeaderFields(headers, frozenset(), is_request=True)
+def is_request_trailers(headers: list[Header]) -> bool:
+    """Whether the list is well-formed and has no pseudo-fields (section 8.1)."""
+    try:
+        HeaderFields(headers, frozenset(), is_request=True)
+    except MalformedHeadersError:
+        return False
+    return True
 
 
 class HeaderWriter:

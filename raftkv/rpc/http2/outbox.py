@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from raftkv.rpc.http2.frames import (
@@ -41,7 +40,6 @@ SEPARATE_BYTES: Final = 6 * 1024
 """If the parts of an output are larger than this on average, it costs less to write them one by one than to join them
 first."""
 
-_DATA_HEAD: Final = Struct(">IBI")
 _FRAME_END: Final = b""
 """A marker between the chunks of a stream's queue: the DATA frame ends here, even if more would fit."""
 
@@ -167,9 +165,7 @@ class Outbox:
         """Queue a frame that is exempt from flow control."""
         self._parts.append(frame)
         self.control_bytes += len(frame)
-        if not self._awake:
-            self._awake = True
-            self._wake()
+        self._wake_once()
 
     def headers(self, stream_id: int, block: bytes, end_stream: bool) -> None:
         self._add_block(stream_id, block, end_stream)
@@ -177,9 +173,7 @@ class Outbox:
         if end_stream and self._paused:
             # The stream is removed immediately, so a peer that never reads could make us buffer any number of these.
             self.control_bytes += len(block) + FRAME_HEADER_BYTES
-        if not self._awake:
-            self._awake = True
-            self._wake()
+        self._wake_once()
 
     def send_whole(self, frames: tuple[bytes, ...], data_bytes: int) -> None:
         """Queue finished frames that begin or end a stream. The caller has checked that `data_bytes`, the payload of
@@ -226,10 +220,9 @@ class Outbox:
         stream.trailers = trailers
         stream.ending = True
         self._schedule(stream)
-        if not stream.queued_bytes and not self._awake:
+        if not stream.queued_bytes:
             # It was already in the ring: its data was waiting for the connection's window, and was dropped.
-            self._awake = True
-            self._wake()
+            self._wake_once()
 
     def report(self, stream: OutboundStream, release: Release, size_bytes: int) -> None:
         """Call `release` when the last `size_bytes` of the stream's queue are sent or dropped, perhaps in several
@@ -309,9 +302,8 @@ class Outbox:
         self.window += increment
         if self.window > MAX_WINDOW:
             raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "connection window too large")
-        if self._ring and not self._awake:
-            self._awake = True
-            self._wake()
+        if self._ring:
+            self._wake_once()
 
     def grow_stream_window(self, stream: OutboundStream, increment: int) -> bool:
         """WINDOW_UPDATE for a stream. False: the window is now larger than HTTP/2 allows."""
@@ -331,9 +323,7 @@ class Outbox:
     def resume(self) -> None:
         self._paused = False
         self._set_fast_bytes()
-        if not self._awake:
-            self._awake = True
-            self._wake()
+        self._wake_once()
 
     def begin_step(self) -> None:
         """This connection's scheduler step starts: the streams in the ring may send at the next `take`."""
@@ -356,6 +346,12 @@ class Outbox:
         moved_bytes, self._moved_bytes = self._moved_bytes, 0
         return parts if moved_bytes > SEPARATE_BYTES * len(parts) else [b"".join(parts)]
 
+    def _wake_once(self) -> None:
+        """`send_whole` and `send_message` have this inline, because they run for each message."""
+        if not self._awake:
+            self._awake = True
+            self._wake()
+
     def _set_fast_bytes(self) -> None:
         self.fast_bytes = 0 if self._paused or self._block_start else self._max_frame_bytes
 
@@ -373,9 +369,7 @@ class Outbox:
             return
         stream.in_ring = True
         self._ring.append(stream)
-        if not self._awake:
-            self._awake = True
-            self._wake()
+        self._wake_once()
 
     def _serve_ring(self) -> None:
         """Let the streams in the ring send one frame each, round-robin, until a window or the byte budget is used up. A
@@ -399,8 +393,7 @@ class Outbox:
                 stream.in_ring = False
         if ring and self.window > 0:
             if self._request_step is None:
-                self._awake = True
-                self._wake()
+                self._wake_once()
             else:
                 self.waits_for_step = True
                 self._request_step()
@@ -465,7 +458,7 @@ class Outbox:
                     break
             sent = capacity - left
             size_bytes -= sent
-            parts[head_at] = _DATA_HEAD.pack(sent << 8 | DATA, 0 if size_bytes else last_flags, stream_id)
+            parts[head_at] = HEADER.pack(sent << 8 | DATA, 0 if size_bytes else last_flags, stream_id)
 
     def _count_in_flight(self, stream: OutboundStream, sent: int) -> None:
         """Keep counting bytes that move from the stream's queue to the transport, until the kernel has them."""
