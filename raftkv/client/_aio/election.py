@@ -103,14 +103,7 @@ class AsyncLeadership:
         """Wait until elected; after `timeout` seconds, withdraw and return False."""
         if self._waiter.key:
             raise RuntimeError("this candidate has already campaigned: call campaign() for a new one")
-        leads = False
-        try:
-            await self._waiter.join(self._value)
-            leads = await self._waiter.wait(timeout)
-        finally:
-            if not leads:
-                await self._waiter.withdraw()
-        return leads
+        return await self._waiter.queue(self._value, timeout)
 
     async def resign(self) -> None:
         """Give up leadership, or withdraw from the election."""

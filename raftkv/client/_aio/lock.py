@@ -51,15 +51,11 @@ class AsyncLock:
         if self._waiter is not None:
             raise RuntimeError("this lock object is in use: create one for each holder")
         waiter = self._waiter = self._last = AsyncWaiter(self._calls, self._name, self._ttl, "the lock")
-        acquired = False
         try:
-            await waiter.join(b"")
-            acquired = await waiter.wait(self._timeout if timeout is None else timeout)
+            return await waiter.queue(b"", self._timeout if timeout is None else timeout)
         finally:
-            if not acquired:
+            if not waiter.is_first:
                 self._waiter = None
-                await waiter.withdraw()
-        return acquired
 
     async def release(self) -> None:
         """Release the lock, if it is held."""

@@ -18,7 +18,7 @@ from raftkv.client._lease_state import CLOSED, KEY_DELETED
 from raftkv.client._methods import RANGE, READ_TXN, TXN
 from raftkv.client._requests import range_request
 from raftkv.client._txn import Key, Op, TxnPlan
-from raftkv.client._values import KeyValue, PutResult, first_kv
+from raftkv.client._values import KeyValue, first_kv
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 
@@ -38,14 +38,25 @@ class AsyncWaiter:
         self.prefix: Final = encoded(name) + b"/"
         self.lease: Final = AsyncLease(calls, ttl)
         self.key = b""
-        """Empty before `join`."""
+        """Empty before `queue`."""
         self.revision = 0
         """The revision that created the key. Later waiters have greater ones."""
         self.is_first = False
         """This waiter has reached the front of the queue."""
 
-    async def join(self, value: Data) -> None:
-        """Join the end of the queue. Raises EtcdError."""
+    async def queue(self, value: Data, timeout_s: float | None) -> bool:
+        """Join the queue and wait until this waiter is first; False after `timeout_s`. Raises EtcdError. Unless it is
+        first, it has left the queue again."""
+        try:
+            await self._join(value)
+            await self._wait(timeout_s)
+        finally:
+            # If `close` has ended the wait, the key expires: a call would open a connection that nobody closes.
+            if not self.is_first and not (self.lease.is_lost and self.lease._state.why_lost == CLOSED):
+                await self.leave()
+        return self.is_first
+
+    async def _join(self, value: Data) -> None:
         await self.lease.grant()
         self.key = self.prefix + f"{self.lease.id:x}".encode()
         plan = TxnPlan()
@@ -55,15 +66,10 @@ class AsyncWaiter:
         # Only we use this key, so a retry after a broken connection finds what the first attempt wrote.
         done = plan.result(await self._calls.call(_REPEATABLE_TXN, plan.request()))
         mine = done.results[0]
-        if isinstance(mine, KeyValue):
-            self.revision = mine.create_revision
-        else:
-            assert isinstance(mine, PutResult)
-            self.revision = done.revision
+        self.revision = mine.create_revision if isinstance(mine, KeyValue) else done.revision
         self.lease._watch_key(self.key, self.revision)
 
-    async def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until this waiter is first; False after `timeout_s`. Raises LeaseLost."""
+    async def _wait(self, timeout_s: float | None) -> None:
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         self.lease._state.on_end.append(self._interrupt)
         while True:
@@ -73,10 +79,10 @@ class AsyncWaiter:
                 self._check_waiting()
                 if ahead is None:
                     self.is_first = True
-                    return True
+                    return
                 left_s = deadline - time.monotonic()
                 if left_s <= 0:
-                    return False
+                    return
                 await self._wait_for_delete(ahead.key, revision + 1, min(left_s, self.lease.ttl))
             except Unavailable:  # the place in the queue lasts as long as the lease
                 if time.monotonic() >= deadline:
@@ -84,12 +90,6 @@ class AsyncWaiter:
 
     async def leave(self) -> None:
         await self.lease.revoke()
-
-    async def withdraw(self) -> None:
-        """Leave after waiting in vain. If `close` has ended the wait, the key is left to expire, because a call would
-        open a connection that nobody closes."""
-        if not (self.lease.is_lost and self.lease._state.why_lost == CLOSED):
-            await self.leave()
 
     async def leave_block(self, has_failed: bool) -> None:
         """Leave at the end of `with`. Raises LeaseLost if the block may have overlapped with another holder."""

@@ -104,14 +104,7 @@ class Leadership:
         """Wait until elected; after `timeout` seconds, withdraw and return False."""
         if self._waiter.key:
             raise RuntimeError("this candidate has already campaigned: call campaign() for a new one")
-        leads = False
-        try:
-            self._waiter.join(self._value)
-            leads = self._waiter.wait(timeout)
-        finally:
-            if not leads:
-                self._waiter.withdraw()
-        return leads
+        return self._waiter.queue(self._value, timeout)
 
     def resign(self) -> None:
         """Give up leadership, or withdraw from the election."""

@@ -52,15 +52,11 @@ class Lock:
         if self._waiter is not None:
             raise RuntimeError("this lock object is in use: create one for each holder")
         waiter = self._waiter = self._last = Waiter(self._calls, self._name, self._ttl, "the lock")
-        acquired = False
         try:
-            waiter.join(b"")
-            acquired = waiter.wait(self._timeout if timeout is None else timeout)
+            return waiter.queue(b"", self._timeout if timeout is None else timeout)
         finally:
-            if not acquired:
+            if not waiter.is_first:
                 self._waiter = None
-                waiter.withdraw()
-        return acquired
 
     def release(self) -> None:
         """Release the lock, if it is held."""
