@@ -203,25 +203,6 @@ def _call(function: Callable[[], None]) -> None:
 
 
 class Scheduler:
-    __slots__ = (
-        "_backlogged",
-        "_due",
-        "_held_since",
-        "_is_stopped",
-        "_loop",
-        "_on_failed",
-        "_owed_until",
-        "_release",
-        "_rest_s",
-        "_scheduled",
-        "_tasks",
-        "_with_ready_jobs",
-        "has_jobs",
-        "held_s",
-        "iteration",
-        "spent_s",
-    )
-
     def __init__(self, loop: asyncio.AbstractEventLoop, on_failed: Callable[[Exception], None]) -> None:
         """`on_failed` gets what a job or deferred work raises, and stops the member. So they must catch all that a
         client can cause."""
@@ -251,10 +232,6 @@ class Scheduler:
         """Counts the loop iterations in which flows had work."""
         self.spent_s = 0.0
         """On work that ran immediately, in this iteration."""
-
-    def __len__(self) -> int:
-        """Number of jobs that are queued for a step."""
-        return sum(len(flow.ready) for flows in self._with_ready_jobs.values() for flow in flows)
 
     def add(self, job: Job, flow: Flow | None = None) -> None:
         """Queue the first step. A generator that is closed before it runs no `finally`, so it must not own anything

@@ -35,33 +35,6 @@ class MethodStats:
 class Stats:
     """Counters of one listener or channel, shared by all its connections."""
 
-    __slots__ = (
-        "bytes_received",
-        "bytes_sent",
-        "calls_expired",
-        "calls_rejected",
-        "connections_accepted",
-        "connections_closed",
-        "connections_refused",
-        "duration_bounds",
-        "floods",
-        "handler_errors",
-        "handshake_timeouts",
-        "http_bodies_rejected",
-        "http_idle_closes",
-        "http_pipelining_closes",
-        "keepalive_timeouts",
-        "methods",
-        "ping_strikes",
-        "protocol_errors",
-        "streams_refused",
-        "streams_reset_by_peer",
-        "streams_reset_by_us",
-        "tls_handshakes",
-        "tls_handshakes_failed",
-        "versions",
-    )
-
     def __init__(self, duration_bounds: Sequence[float] = ()) -> None:
         """`duration_bounds`: buckets for the duration of calls. Empty: durations are not measured."""
         self.duration_bounds: Final = duration_bounds
