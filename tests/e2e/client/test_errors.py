@@ -17,6 +17,7 @@ from raftkv.client._io.blocking import Member
 from raftkv.client._methods import AUTHENTICATE
 from raftkv.rpc.causes import TEXT_NOT_SENT
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.grpc.client_call import Metadata
 from tests.support.patience import EXPIRES_S, PATIENCE_S
 
 DOWN = RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: connection refused")
@@ -146,3 +147,18 @@ async def test_concurrent_calls_share_one_login_attempt(monkeypatch: pytest.Monk
     client = AsyncClient("host", user="ann:secret")
     await asyncio.gather(*(client.get("a") for _ in range(10)))
     assert len(logins) == 1
+
+
+def test_a_retried_login_does_not_carry_the_token_that_it_replaces(monkeypatch: pytest.MonkeyPatch) -> None:
+    outcomes = iter([RpcError(Code.UNAUTHENTICATED, "etcdserver: invalid auth token"), NO_LEADER])
+    sent = []
+
+    def unary(_member: Member, path: bytes, _message: bytes, _timeout_s: float, metadata: Metadata) -> bytes:
+        sent.append((path == AUTHENTICATE.path, dict(metadata).get("token")))
+        if (outcome := next(outcomes, None)) is not None:
+            raise outcome
+        return b""
+
+    monkeypatch.setattr(Member, "unary", unary)
+    Client("host", user="ann:secret", token="expired", timeout=PATIENCE_S).get("a")
+    assert sent == [(False, "expired"), (True, None), (True, None), (False, None)]
