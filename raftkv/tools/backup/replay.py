@@ -7,7 +7,6 @@ members' state or fails.
 from __future__ import annotations
 
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -81,7 +80,7 @@ class _Diverged(CorruptBackup):
     def __init__(self, name: str, good: State) -> None:
         super().__init__(
             f"{name} does not continue the history before it: the state differs from the members' state",
-            f"The backup is intact up to revision {good.revision}: --to={good.revision}",
+            _up_to(good.revision),
         )
         self.good = good
 
@@ -180,14 +179,14 @@ def _replayed(
 ) -> Replayed:
     with scratch_directory("replay", path.parent) as scratch:
         found = found._replace(base=_fetch_base(target, found, scratch / "base", identities))
-        with closing(_open(target, found, point, scratch, identities)) as replay:
-            _replay_log(target, found, replay, progress, identities)
+        with closing(_Replay(target, found, point, scratch, identities)) as replay:
+            replay.run(progress)
             if point.last_index is None:
                 _check_reached(replay, found)
             if found.generation.is_format_1 and replay.checked.last_index < replay.index:
                 # The last entries may belong to another history, which only the next hash reveals.
                 replay_from(target, found.generation, found.base, None, scratch, proves=replay.index)
-            return replay.save(path)._replace(history=found.generation.name)
+            return replay.save(path)
 
 
 def replay_from(
@@ -207,9 +206,9 @@ def replay_from(
     found = Plan(generation, base, None)
     with scratch_directory("replay", work_dir) as scratch:
         bases.fetch(target, base, scratch / "base", identities)
-        with closing(_open(target, found, RestorePoint(last_index=last_index), scratch, identities)) as replay:
-            first, replay.proves = replay.state, proves
-            _replay_log(target, found, replay, None, identities)
+        with closing(_Replay(target, found, RestorePoint(last_index=last_index), scratch, identities)) as replay:
+            first = replay.state
+            replay.run(proves=proves)
             return first, replay.state
 
 
@@ -218,18 +217,10 @@ def last_keys(target: Target, generation: Generation, work_dir: Path | None, ide
     found = Plan(generation, generation.bases[-1], None)
     with scratch_directory("replay", work_dir) as scratch:
         found = found._replace(base=_fetch_base(target, found, scratch / "base", identities))
-        with closing(_open(target, found, RestorePoint(), scratch, identities)) as replay:
-            _replay_log(target, found, replay, None, identities)
+        with closing(_Replay(target, found, RestorePoint(), scratch, identities)) as replay:
+            replay.run()
             _check_reached(replay, found)
             return replay.keys
-
-
-def _open(target: Target, found: Plan, point: RestorePoint, directory: Path, identities: Identities) -> _Replay:
-    """The base must be in the directory already."""
-    Backend.open(directory / "store").close()
-    copy_store(open_snapshot(directory / "base"), directory / "store", _MEMBER_ID)
-    (directory / "base").unlink()
-    return _Replay(directory / "store", point, partial(_correction_of, target, identities, found.generation.name))
 
 
 def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities) -> Base:
@@ -265,31 +256,6 @@ def _too_early(target: Target, generations: Sequence[Generation]) -> BackupError
     )
 
 
-def _replay_log(
-    target: Target, found: Plan, replay: _Replay, progress: Callable[[int, int], None] | None, identities: Identities
-) -> None:
-    """Until the restore point or the end of the log. Raises CorruptBackup, TargetError."""
-    logs, done = found.generation.chain(found.base.last_index), 0
-    while logs and not replay.is_done:
-        if progress is not None:
-            progress(done, done + len(logs))
-        name = logs[0].name
-        try:
-            data = get_listed(target, name)
-            if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
-                raise CorruptBackup(f"{name} belongs to a different history than {found.base.name}")
-            chunks = logfile.decode(data, name, identities)
-        except CorruptBackup as error:
-            if replay.has_revision:
-                return
-            raise CorruptBackup(error.text, _up_to(replay)) from error
-        except Deleted:
-            logs = _current_chain(target, found.generation.name, replay.index)
-            continue
-        replay.apply(chunks, name)
-        logs, done = logs[1:], done + 1
-
-
 def _current_chain(target: Target, generation: str, index: int) -> list[LogName]:
     """The current files after entry `index`: a running service may have merged small ones into a larger one."""
     return next((each.chain(index) for each in read_catalog(target) if each.name == generation), [])
@@ -316,8 +282,8 @@ def _correction_of(target: Target, identities: Identities, generation: str, inde
     return 0
 
 
-def _up_to(replay: _Replay) -> str:
-    return f"The backup is intact up to revision {replay.revision}: --to={replay.revision}"
+def _up_to(revision: int) -> str:
+    return f"The backup is intact up to revision {revision}: --to={revision}"
 
 
 def _check_reached(replay: _Replay, found: Plan) -> None:
@@ -336,7 +302,7 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
     if is_whole and wanted.time_s is not None and wanted.time_s <= complete_s:
         return
     if replay.index < found.generation.last_index:
-        raise CorruptBackup(f"the file with entry {replay.index + 1} of the log is missing", _up_to(replay))
+        raise CorruptBackup(f"the file with entry {replay.index + 1} of the log is missing", _up_to(revision))
     if found.gap_before is not None:
         raise BackupError(
             f"the backup has no log between revision {revision} and revision {found.gap_before.revision}",
@@ -354,19 +320,20 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
 class _Replay:
     """An open store to which entries are applied, up to a restore point."""
 
-    def __init__(self, directory: Path, point: RestorePoint, correction_of: Callable[[int, int], int]) -> None:
-        """`correction_of`: (entry index, its timestamp) -> the index of the entry that corrects it, or 0."""
+    def __init__(self, target: Target, found: Plan, point: RestorePoint, scratch: Path, identities: Identities) -> None:
+        """The base of the plan must be in `scratch` already."""
+        self._target, self._found, self._identities = target, found, identities
         self.point = point
-        self._correction_of = correction_of
         self._correct_from = 0
         """The times of entries before this one are wrong."""
-        self.proves: int | None = None
-        """Stop at the first hash that confirms this entry."""
         self.complete_s = 0
         """The applied chunks are complete up to this time."""
         self._entries = 0
         self._is_partial = False
-        self._backend = backend = Backend.open(directory, quota_bytes=None)
+        Backend.open(scratch / "store").close()
+        copy_store(open_snapshot(scratch / "base"), scratch / "store", _MEMBER_ID)
+        (scratch / "base").unlink()
+        self._backend = backend = Backend.open(scratch / "store", quota_bytes=None)
         self._store = Store(backend.tables)
         self._applier = load_applier(backend, self._store)
         self.checked = self.state
@@ -395,8 +362,31 @@ class _Replay:
         """Whether the requested revision is reached. More of the log would only add users and leases."""
         return self.revision == self.point.revision
 
-    def apply(self, chunks: Sequence[backup_pb2.LogPiece], name: str) -> None:
-        """Raises CorruptBackup."""
+    def run(self, progress: Callable[[int, int], None] | None = None, proves: int | None = None) -> None:
+        """Until the restore point, the first hash that confirms the entry `proves`, or the end of the log.
+        Raises CorruptBackup, TargetError."""
+        generation, base = self._found.generation, self._found.base
+        logs, done = generation.chain(base.last_index), 0
+        while logs and not self.is_done:
+            if progress is not None:
+                progress(done, done + len(logs))
+            name = logs[0].name
+            try:
+                data = get_listed(self._target, name)
+                if base.origin and logfile.summary_of(data, name).origin != base.origin:
+                    raise CorruptBackup(f"{name} belongs to a different history than {base.name}")
+                chunks = logfile.decode(data, name, self._identities)
+            except CorruptBackup as error:
+                if self.has_revision:
+                    return
+                raise CorruptBackup(error.text, _up_to(self.revision)) from error
+            except Deleted:
+                logs = _current_chain(self._target, generation.name, self.index)
+                continue
+            self._apply(chunks, name, proves)
+            logs, done = logs[1:], done + 1
+
+    def _apply(self, chunks: Sequence[backup_pb2.LogPiece], name: str, proves: int | None) -> None:
         for chunk in chunks:
             try:
                 entries = decode_entries(chunk.entries)
@@ -414,7 +404,7 @@ class _Replay:
                 if chunk.state_hash != self._applier.state_hash:
                     raise _Diverged(name, self.checked)
                 self.checked = self.state
-                self.is_done = self.proves is not None and self.index >= self.proves
+                self.is_done = proves is not None and self.index >= proves
             if chunk.revision:  # else more entries follow
                 self.complete_s = chunk.time
 
@@ -434,17 +424,15 @@ class _Replay:
         """Apply the entry up to its first timestamp after `time_s`, if it has one."""
         later = None
         if entry.index >= self._correct_from:
-            later, later_s = next(
-                ((at, mark.time_s) for at, mark in _timestamps(entry) if mark.time_s > time_s), (None, 0)
-            )
-            if later is not None:
-                self._correct_from = self._correction_of(entry.index, later_s)
-                later = None if self._correct_from else later
-        self.is_done = later is not None
-        if later is None:
-            self._apply_whole(entry)
-        else:
-            self._apply_first(entry, later)
+            later = next(((at, mark.time_s) for at, mark in _timestamps(entry) if mark.time_s > time_s), None)
+        if later is not None:
+            at, later_s = later
+            history = self._found.generation.name
+            self._correct_from = _correction_of(self._target, self._identities, history, entry.index, later_s)
+            if not self._correct_from:
+                self._apply_first(entry, at)
+                return
+        self._apply_whole(entry)
 
     def _apply_up_to_revision(self, entry: Entry, revision: int) -> None:
         """The revision may be between two requests of the entry. Only applying it shows that. If so, undo it and
@@ -456,12 +444,11 @@ class _Replay:
             self._applier.load()
             later = next(at for at, each in enumerate(results) if isinstance(each, tuple) and each[0] > revision)
             self._apply_first(entry, later)
-            self.is_done = True
 
     def _apply_first(self, entry: Entry, count: int) -> None:
         """The store then counts the entry as applied, which no member's store would with these contents."""
         self._apply_whole(_first_requests(entry, count))
-        self._is_partial = True
+        self._is_partial = self.is_done = True
 
     def _apply_whole(self, entry: Entry) -> Sequence[Result]:
         [applied] = apply_offline(self._applier, self._backend, (entry,))
@@ -474,7 +461,7 @@ class _Replay:
         reclaim(self._applier, self._backend)
         save_store(self._backend, path)
         written_s = times.time_of(self._backend.read(), self._backend.tables, self.revision)
-        return Replayed(self.revision, written_s, self._entries, self.is_done)
+        return Replayed(self.revision, written_s, self._entries, self.is_done, self._found.generation.name)
 
     def close(self) -> None:
         self._backend.close()
