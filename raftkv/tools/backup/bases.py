@@ -88,16 +88,16 @@ def fetch(target: Target, base: Base, path: Path, identities: Identities = NO_ID
     Raises CorruptBackup, TargetError, EncryptionError, and OSError if the disk is full."""
     with path.open("wb") as file:
         if not base.recipients:
-            file.writelines(chunks(target, base))
+            file.writelines(_chunks(target, base))
             return
         identities.require(base.recipients, base.name)
         try:
-            identities.decrypt(chunks(target, base), file.write, base.name)
+            identities.decrypt(_chunks(target, base), file.write, base.name)
         except (CorruptCiphertext, EncryptionError) as error:  # the key is right, so a mismatch is a corrupt header
             raise CorruptBackup(f"{base.name} is corrupt: it cannot be decrypted with its key") from error
 
 
-def chunks(target: Target, base: Base) -> Iterator[bytes]:
+def _chunks(target: Target, base: Base) -> Iterator[bytes]:
     """The content of a base snapshot. Raises TargetError, and CorruptBackup after the last chunk."""
     digest = sha256()
     for chunk in target.chunks(base.name):
@@ -107,10 +107,9 @@ def chunks(target: Target, base: Base) -> Iterator[bytes]:
         raise CorruptBackup(f"{base.name} is corrupt: its SHA-256 does not match")
 
 
-def read_back(target: Target, base: Base) -> None:
-    """Read all of a stored base. It needs no key. Raises CorruptBackup, TargetError."""
-    for _ in chunks(target, base):
-        pass
+def read_back(target: Target, base: Base) -> int:
+    """Read all of a stored base, and return its size. It needs no key. Raises CorruptBackup, TargetError."""
+    return sum(map(len, _chunks(target, base)))
 
 
 def _sha256(path: Path) -> str:

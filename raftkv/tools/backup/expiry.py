@@ -9,6 +9,7 @@ A service deletes only from its own generation and from those that this one is p
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -90,15 +91,14 @@ class Expiry:
 
     def __init__(self, target: Target) -> None:
         self._target = target
-        self._intact: set[Base] = set()
-        """Only while the target refuses to delete what they replace."""
-        self._corrupt: set[Base] = set()
+        self._problems: dict[Base, BackupError | None] = {}
+        """Of the bases that were read. An intact one stays only while the target refuses to delete what it replaces."""
         self.blocked: BackupError | None = None
         """Why the last call of `delete` has kept expired files: their replacement could not be read back."""
 
     def forget(self) -> None:
         """Read every base again when it is needed. It may have been damaged, or repaired."""
-        self._intact, self._corrupt = set(), set()
+        self._problems = {}
 
     def delete(self, generations: Sequence[Generation], own: str, before_s: int) -> None:
         """Delete as many of the expired files and outdated statuses as the target allows: it may lock them for longer.
@@ -112,32 +112,31 @@ class Expiry:
             elif refusals := _delete(self._target, names):
                 failures += refusals
             else:
-                self._intact.discard(base)
+                self._problems.pop(base, None)
         self.blocked = blocked
         outdated = [name for each in _line(generations, own) for _, name in each.status_files[:-1]]
         if failures := failures + _delete(self._target, outdated):
             raise failures[0]
 
     def _problem_of(self, base: Base) -> BackupError | None:
-        if base not in self._intact and base not in self._corrupt:
-            try:
-                read_back(self._target, base)
-            except CorruptBackup:
-                self._corrupt.add(base)
-            except TargetError as failure:
-                return BackupError(
-                    f"old files are kept, because {base.name}, which replaces them, cannot be read: {failure.text}",
-                    failure.hint or "They expire once this service can read that file",
-                )
-            else:
-                self._intact.add(base)
-        if base in self._intact:
-            return None
-        return BackupError(
-            f"old files are kept, because {base.name}, which replaces them, is corrupt",
-            f"They expire once a later snapshot is older than --keep. To clear this error now, delete that file and "
-            f"{base.manifest_name} from {self._target}",
-        )
+        with suppress(KeyError):  # in one step, because another thread calls `forget`
+            return self._problems[base]
+        problem = None
+        try:
+            read_back(self._target, base)
+        except CorruptBackup:
+            problem = BackupError(
+                f"old files are kept, because {base.name}, which replaces them, is corrupt",
+                "They expire once a later snapshot is older than --keep. To clear this error now, delete that file and "
+                f"{base.manifest_name} from {self._target}",
+            )
+        except TargetError as failure:
+            return BackupError(
+                f"old files are kept, because {base.name}, which replaces them, cannot be read: {failure.text}",
+                failure.hint or "They expire once this service can read that file",
+            )
+        self._problems[base] = problem
+        return problem
 
     def _is_listed(self, base: Base) -> bool:
         try:

@@ -107,7 +107,7 @@ def _needed_logs(generations: Sequence[Generation]) -> set[str]:
 def _read(target: Target, file: Base | LogName, identities: Identities | None) -> _File:
     """`identities`: also decrypt a log file, since nothing else shows which key it needs."""
     if isinstance(file, Base):
-        return _File(sum(map(len, bases.chunks(target, file))), file.origin, (file.position,))
+        return _File(bases.read_back(target, file), file.origin, (file.position,))
     data = target.get(file.name)
     summary = logfile.summary_of(data, file.name)
     first, last = summary.before.last_index + 1, summary.after.last_index
