@@ -50,20 +50,13 @@ class Info(NamedTuple):
 
 
 class Mirror:
-    def __init__(self, id: int, granted_s: int, expires_at: float) -> None:  # noqa: A002
-        self.id: Final = id
+    def __init__(self, granted_s: int, expires_at: float) -> None:
         self.granted_s = granted_s
         self.expires_at = expires_at
         """It lives at least until then, by the clock of this process."""
         self.poll_at = 0.0
         self.is_short = False
         """Its TTL is shorter than the remaining TTL of the source lease."""
-
-
-class Gone(NamedTuple):
-    id: int
-    revision: int
-    """A revision of the source after the lease expired or was revoked."""
 
 
 class Leases:
@@ -74,21 +67,19 @@ class Leases:
         """With a prefix, only the leases of copied keys."""
         self._renamed: dict[int, int] = {}
         self._known: dict[int, Mirror] = {}
-        self._gone: list[Gone] = []
-        """Mirrors to revoke."""
+        self._gone: dict[int, int] = {}
+        """Mirrors to revoke -> a revision of the source after their lease expired or was revoked."""
         self._lost: set[int] = set()
         """Leases whose keys are missing in the target, because the mirror has expired."""
         self._renewed: set[int] = set()
         """Leases that are being renewed, so a new mirror gets the full TTL."""
-        self._list_at = 0.0
 
     def __len__(self) -> int:
         return len(self._known)
 
     def copy_of(self, lease: int) -> int:
         """The id of the mirror. 0 if the source lease is gone: the deletion of its keys follows in the change feed."""
-        known = self._known.get(lease)
-        return 0 if known is None else known.id
+        return self.target_id(lease) if lease in self._known else 0
 
     def target_id(self, lease: int) -> int:
         """The id that this lease maps to in the target, even if it is gone."""
@@ -129,10 +120,11 @@ class Leases:
 
     async def maintain(self) -> None:
         """Polls and renews until cancelled."""
+        list_at = 0.0
         while True:
             now = time.monotonic()
-            if self._carries_all and now >= self._list_at:
-                self._list_at = now + LIST_S
+            if self._carries_all and now >= list_at:
+                list_at = now + LIST_S
                 listed = await _ids(self._source)
                 await self.adopt(listed)
                 for lease in self._known.keys() - listed:
@@ -157,14 +149,14 @@ class Leases:
             started = time.monotonic()
             try:
                 response = await self._target.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=id, TTL=ttl))
-                return Mirror(id, response.TTL, started + response.TTL)
+                return Mirror(response.TTL, started + response.TTL)
             except Refused as rejection:
                 if _EXISTS not in rejection.text:
                     raise
             # This import granted it, perhaps in an earlier run.
             info = await _info(self._target, id)
             if info is not None:
-                return Mirror(id, info.granted_s, started + info.left_s)
+                return Mirror(info.granted_s, started + info.left_s)
 
     async def _poll(self, lease: int) -> None:
         copy = self._known.get(lease)
@@ -175,10 +167,10 @@ class Leases:
         if info is None:
             self._known.pop(lease, None)
             self._renewed.discard(lease)
-            self._gone.append(Gone(copy.id, await self._source.newest()))
+            self._gone[self.target_id(lease)] = await self._source.newest()
             return
         if copy.expires_at < now + info.left_s + 1:
-            response = await self._target.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=copy.id))
+            response = await self._target.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=self.target_id(lease)))
             if response.TTL <= 0:
                 self._known.pop(lease, None)
                 self._lost.add(lease)
@@ -194,8 +186,7 @@ class Leases:
         """A write named a lease that the target does not have."""
 
         async def check(lease: int) -> None:
-            copy = self._known.get(lease)
-            if copy is not None and await _info(self._target, copy.id) is None:
+            if lease in self._known and await _info(self._target, self.target_id(lease)) is None:
                 self._known.pop(lease, None)  # several writes may detect it concurrently
                 self._lost.add(lease)
                 await self._grant(lease)
@@ -206,10 +197,10 @@ class Leases:
         """Replace short mirrors, and revoke those whose source lease is gone. `position`: all changes of the source up
         to this revision are applied. Returns the keys of the source that must be copied again."""
         for lease, copy in list(self._known.items()):
-            if copy.is_short and not await self._is_shared(copy.id):
+            if copy.is_short and not await self._is_shared(self.target_id(lease)):
                 del self._known[lease]
                 self._renewed.add(lease)
-                await self._revoke(copy.id)
+                await self._revoke(self.target_id(lease))
                 self._lost.add(lease)
         again: set[bytes] = set()
         while self._lost:
@@ -218,11 +209,11 @@ class Leases:
             if info is not None:
                 await self.adopt({lease})
                 again |= info.keys
-        for gone in [each for each in self._gone if each.revision <= position]:
-            self._gone.remove(gone)
-            info = await _info(self._target, gone.id, keys=True)
+        for gone in [each for each, revision in self._gone.items() if revision <= position]:
+            del self._gone[gone]
+            info = await _info(self._target, gone, keys=True)
             if info is not None and not info.keys and not info.has_others:
-                await self._revoke(gone.id)
+                await self._revoke(gone)
         return again
 
     async def _is_shared(self, id: int) -> bool:  # noqa: A002
