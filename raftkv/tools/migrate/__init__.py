@@ -8,7 +8,6 @@ source has compacted those changes, comparing and repairing both sides leads the
 summary          the final report
 migration        one import: preflight, copy, follow, compare, finish
   preflight      resumes an earlier import, or starts a new one
-  initial_copy   copies all keys
   change_feed    watches the source
   comparison     finds the differences between both sides
 writer           writes changes in transactions that fit the target's limits

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from raftkv.client import EtcdError, PermissionDenied, Refused
 from raftkv.client._endpoints import parse_endpoints
@@ -15,7 +15,6 @@ from raftkv.display.units import size
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.causes import Cause
 from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
-from raftkv.tools.key_history import has_reliable_progress
 from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.writer import explained
 from raftkv.tools.remedies import described, remedy
@@ -26,21 +25,9 @@ if TYPE_CHECKING:
 _PROBE_S: Final = 2.0
 
 
-class ClusterInfo(NamedTuple):
-    cluster_id: int
-    version: str
-    """Empty if the user lacks permission for Status."""
-    used_bytes: int
-    quota_bytes: int
-    """0 if unknown."""
-
-    @property
-    def reports_progress(self) -> bool:
-        return has_reliable_progress(self.version)
-
-
-async def cluster_info(side: Side) -> ClusterInfo:
-    """Raises ImportFailed if the cluster is unreachable or does not serve the etcd v3 API."""
+async def status_of(side: Side) -> rpc_pb2.StatusResponse:
+    """It has only the cluster id if the user lacks permission. Raises ImportFailed if the cluster is unreachable or
+    does not serve the etcd v3 API."""
     client = side.client
     request = rpc_pb2.RangeRequest(key=side.reserved, keys_only=True)
     try:
@@ -53,7 +40,8 @@ async def cluster_info(side: Side) -> ClusterInfo:
         status = await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.response, repeatable=True)
     except Refused:
         status = rpc_pb2.StatusResponse()
-    return ClusterInfo(response.header.cluster_id, status.version, status.dbSizeInUse, status.dbSizeQuota)
+    status.header.cluster_id = response.header.cluster_id
+    return status
 
 
 async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
@@ -102,10 +90,10 @@ def _version_by_http(address: str) -> str | None:
         return ""
 
 
-async def reject_same_cluster(source: Side, target: Side, of_source: ClusterInfo, of_target: ClusterInfo) -> None:
+async def reject_same_cluster(source: Side, target: Side, source_id: int, target_id: int) -> None:
     """The cluster id alone proves nothing: clusters that were started with the same flags share it. Such clusters
     differ in their keys or revisions."""
-    if of_source.cluster_id != of_target.cluster_id:
+    if source_id != target_id:
         return
     before, between, after = await source.newest(), await target.newest(), await source.newest()
     if not before <= between <= after:
@@ -117,7 +105,7 @@ async def reject_same_cluster(source: Side, target: Side, of_source: ClusterInfo
         return
     if first.kvs and (first.kvs, first.count) == (same.kvs, same.count):
         raise ImportFailed(
-            f"source and target are the same cluster, {of_source.cluster_id:x}",
+            f"source and target are the same cluster, {source_id:x}",
             "--from names the old cluster, --endpoints the new one",
         )
 
@@ -141,11 +129,11 @@ async def check_target(target: Side, first_key: bytes) -> None:
         raise explained(rejection, target) from rejection
 
 
-def size_warning(of_source: ClusterInfo, of_target: ClusterInfo) -> str:
+def size_warning(of_source: rpc_pb2.StatusResponse, of_target: rpc_pb2.StatusResponse) -> str:
     """Empty if the source fits within the target's quota."""
-    if not of_target.quota_bytes or of_source.used_bytes <= of_target.quota_bytes:
+    if not of_target.dbSizeQuota or of_source.dbSizeInUse <= of_target.dbSizeQuota:
         return ""
     return (
-        f"The source uses {size(of_source.used_bytes)}, and the target may hold {size(of_target.quota_bytes)} "
+        f"The source uses {size(of_source.dbSizeInUse)}, and the target may hold {size(of_target.dbSizeQuota)} "
         "(--quota-backend-bytes). It may run out of space."
     )

@@ -13,7 +13,7 @@ from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from raftkv.client._methods import RANGE, TXN
-from raftkv.pb import rpc_pb2
+from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.tools.migrate.errors import EXIT_TAKEN_OVER, ImportFailed
 
 if TYPE_CHECKING:
@@ -86,8 +86,8 @@ class Journal:
         kv = await self._stored()
         if kv is None:
             return None
-        self._key_revision = kv[1]
-        self.state = State.decode(kv[0])
+        self._key_revision = kv.mod_revision
+        self.state = State.decode(kv.value)
         return self.state
 
     async def save(self, state: State) -> None:
@@ -110,9 +110,9 @@ class Journal:
         if not response.succeeded:
             # An attempt whose response was lost may have succeeded. Then the key holds what it wrote.
             stored = await self._stored()
-            if not value or stored is None or stored[0] != value:
+            if not value or stored is None or stored.value != value:
                 raise _taken_over()
-            revision = stored[1]
+            revision = stored.mod_revision
         if state is not None:
             self._key_revision = revision
             self.state = state
@@ -120,7 +120,7 @@ class Journal:
     async def check(self) -> None:
         """Raises ImportFailed if another import has taken over."""
         stored = await self._stored()
-        if stored is None or stored[1] != self._key_revision:
+        if stored is None or stored.mod_revision != self._key_revision:
             raise _taken_over()
 
     async def remove(self) -> None:
@@ -133,10 +133,9 @@ class Journal:
             if await self._stored() is not None:
                 raise
 
-    async def _stored(self) -> tuple[bytes, int] | None:
-        """The key's value and mod_revision."""
+    async def _stored(self) -> kv_pb2.KeyValue | None:
         found = (await self._target.call(RANGE, rpc_pb2.RangeRequest(key=self.key))).kvs
-        return (found[0].value, found[0].mod_revision) if found else None
+        return found[0] if found else None
 
 
 def _taken_over() -> ImportFailed:

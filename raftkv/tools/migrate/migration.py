@@ -11,15 +11,15 @@ from raftkv.client import Compacted
 from raftkv.display.escape import visible_line
 from raftkv.display.units import counted
 from raftkv.pb import kv_pb2
+from raftkv.tools.key_history import has_reliable_progress
 from raftkv.tools.migrate import users
 from raftkv.tools.migrate.change_feed import ChangeFeed
 from raftkv.tools.migrate.comparison import START, Comparison, Difference, RevisionPair
 from raftkv.tools.migrate.errors import EXIT_DIFFERENT, RESUME_HINT, ImportFailed
-from raftkv.tools.migrate.initial_copy import copy
 from raftkv.tools.migrate.journal import Journal
 from raftkv.tools.migrate.leases import Leases
 from raftkv.tools.migrate.preflight import begin, is_restored
-from raftkv.tools.migrate.side import MAX_PAGE_KEYS, PAGE_BYTES
+from raftkv.tools.migrate.side import MAX_PAGE_KEYS, PAGE_BYTES, prefetched
 from raftkv.tools.migrate.writer import MAX_OPERATIONS, Writer, size_of
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class Migration:
 
     async def run(self) -> Result:
         """Raises StartError and EtcdError."""
-        of_source = await begin(
+        version = await begin(
             self._source,
             self._target,
             self._journal,
@@ -104,7 +104,7 @@ class Migration:
             replaces=self._options.replaces,
             check_protection=self._options.check_protection,
         )
-        self._reports_progress = of_source.reports_progress
+        self._reports_progress = has_reliable_progress(version)
         async with asyncio.TaskGroup() as group:
             lease_task = group.create_task(self._leases.maintain())
             if self._journal.state.copied_to is not None:
@@ -119,10 +119,26 @@ class Migration:
     # --- copy and follow ----------------------------------------------------------------------------------------------
 
     async def _copy(self) -> None:
-        progress = self._progress
+        """The initial copy, resumed from the journal. All pages are read at one revision. If the source compacts it
+        meanwhile, the rest are read at a later one; replaying the changes after the first revision still leads to a
+        consistent state."""
+        source, journal, progress = self._source, self._journal, self._progress
         progress.begin("copy")
-        started = time.monotonic()
-        await copy(self._source, self._writer, self._journal, progress)
+        started, revision = time.monotonic(), journal.state.revision
+        while (start := journal.state.copied_to) is not None:
+            try:
+                async for page in prefetched(source.pages(revision, start)):
+                    progress.total = max(progress.total, progress.keys + page.count)
+                    if not page.kvs:
+                        break
+                    await self._writer.write_concurrently({kv.key: kv for kv in page.kvs if kv.key != source.reserved})
+                    await journal.save(journal.state._replace(copied_to=page.kvs[-1].key + b"\0"))
+                    progress.keys += len(page.kvs)
+                    progress.bytes += sum(len(kv.value) for kv in page.kvs)
+            except Compacted:
+                revision = await source.newest()
+            else:
+                await journal.save(journal.state._replace(copied_to=None))
         self._notify(f"Copied {counted(progress.keys, 'key')} in {time.monotonic() - started:.1f} s.")
 
     async def _follow_from(self, revision: int) -> None:
@@ -313,11 +329,10 @@ class Migration:
 
     async def _carry_users(self) -> tuple[str, ...]:
         """Returns the users that were created in the target."""
-        state = self._journal.state
-        names = await users.missing(self._source, self._target, users.Names(state.roles, state.users))
-        await self._journal.save(state._replace(roles=names.roles, users=names.users))
-        await users.carry(self._source, self._target, names)
-        return names.users
+        state = await users.with_missing(self._source, self._target, self._journal.state)
+        await self._journal.save(state)
+        await users.carry(self._source, self._target, state)
+        return state.users
 
 
 async def _collect(differences: AsyncIterator[Difference], found: list[Difference]) -> None:

@@ -13,7 +13,6 @@ from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.journal import State
 
 if TYPE_CHECKING:
-    from raftkv.tools.migrate.checks import ClusterInfo
     from raftkv.tools.migrate.journal import Journal
     from raftkv.tools.migrate.leases import Leases
     from raftkv.tools.migrate.side import Side
@@ -31,24 +30,25 @@ async def begin(
     *,
     replaces: bool,
     check_protection: Callable[[], Awaitable[None]] | None,
-) -> ClusterInfo:
+) -> str:
     """Resume an earlier import, or start a new one. `replaces`: existing keys in the target may be deleted.
 
-    Returns information about the source. Raises StartError."""
-    of_source = await checks.cluster_info(source)
-    of_target = await checks.cluster_info(target)
-    await checks.reject_same_cluster(source, target, of_source, of_target)
+    Returns the version of the source, or nothing if this user may not ask for it. Raises StartError."""
+    of_source = await checks.status_of(source)
+    of_target = await checks.status_of(target)
+    source_id = of_source.header.cluster_id
+    await checks.reject_same_cluster(source, target, source_id, of_target.header.cluster_id)
     if check_protection is not None:
         await check_protection()
     newest = await source.newest()
-    state = await _earlier(journal, of_source, source.prefix, newest, replaces=replaces)
+    state = await _earlier(journal, source_id, source.prefix, newest, replaces=replaces)
     await checks.check_target(target, target.prefix or b"a")
     if state is not None:
         await journal.save(state)
         leases.rename(state.leases)
         await leases.resume(state.copied_to)
         notify("Resuming the earlier import.")
-        return of_source
+        return of_source.version
     held = await target.count()
     if held and not replaces:
         below = f"below {visible_line(target.prefix)}" if target.prefix else "already"
@@ -59,11 +59,11 @@ async def begin(
     if warning := checks.size_warning(of_source, of_target):
         notify(warning)
     renamed = await leases.renamed()
-    await journal.save(State(of_source.cluster_id, source.prefix, newest, b"", renamed))
+    await journal.save(State(source_id, source.prefix, newest, b"", renamed))
     leases.rename(renamed)
     if held:
         await _clear(target, journal)
-    return of_source
+    return of_source.version
 
 
 def is_restored(copied: int, newest: int) -> bool:
@@ -71,15 +71,13 @@ def is_restored(copied: int, newest: int) -> bool:
     return not 0 <= newest - copied < _MIN_JUMP
 
 
-async def _earlier(
-    journal: Journal, of_source: ClusterInfo, source_prefix: bytes, newest: int, *, replaces: bool
-) -> State | None:
+async def _earlier(journal: Journal, source_id: int, prefix: bytes, newest: int, *, replaces: bool) -> State | None:
     """The state of an earlier run, if this one can resume it."""
     try:
         state = await journal.read()
         if state is None:
             return None
-        if (state.source_id, state.source_prefix) == (of_source.cluster_id, source_prefix):
+        if (state.source_id, state.source_prefix) == (source_id, prefix):
             if not is_restored(state.revision, newest):
                 return state
             why = f"its source was at revision {state.revision:,}, and this one is at {newest:,}"

@@ -9,6 +9,7 @@ from raftkv.client import Refused
 from raftkv.display.units import counted
 
 if TYPE_CHECKING:
+    from raftkv.tools.migrate.journal import State
     from raftkv.tools.migrate.side import Side
 
 
@@ -39,28 +40,23 @@ async def accounts(side: Side) -> Accounts | None:
         return Accounts(users, roles, False)
 
 
-class Names(NamedTuple):
-    roles: tuple[str, ...]
-    users: tuple[str, ...]
-
-
-async def missing(source: Side, target: Side, started: Names) -> Names:
-    """The roles and users that the target lacks, or that an interrupted import had started to create."""
+async def with_missing(source: Side, target: Side, started: State) -> State:
+    """Adds the roles and users that the target lacks, or that an interrupted import had started to create."""
     old, new = source.client.auth, target.client.auth
     known_roles = set(await new.roles()) - set(started.roles)
     known_users = set(await new.users()) - set(started.users)
-    return Names(
-        tuple(role for role in await old.roles() if role not in known_roles),
-        tuple(user for user in await old.users() if user not in known_users),
+    return started._replace(
+        roles=tuple(role for role in await old.roles() if role not in known_roles),
+        users=tuple(user for user in await old.users() if user not in known_users),
     )
 
 
-async def carry(source: Side, target: Side, names: Names) -> None:
-    """Create those that do not exist yet. Users get random passwords that are not kept, because a user created without
-    a password could never get one. Raises EtcdError."""
+async def carry(source: Side, target: Side, state: State) -> None:
+    """Create the state's roles and users that do not exist yet. Users get random passwords that are not kept, because a
+    user created without a password could never get one. Raises EtcdError."""
     old, new = source.client.auth, target.client.auth
     known_roles, known_users = set(await new.roles()), set(await new.users())
-    for role in names.roles:
+    for role in state.roles:
         if role not in known_roles:
             await new.add_role(role)
         if role == ROOT:  # it may do everything, and no permission can be added
@@ -70,7 +66,7 @@ async def carry(source: Side, target: Side, names: Names) -> None:
                 await new.grant_permission(role, each.access, start=each.key, end=each.range_end)
             else:
                 await new.grant_permission(role, each.access, each.key)
-    for user in names.users:
+    for user in state.users:
         if user not in known_users:
             await new.add_user(user, secrets.token_urlsafe(32))
         for role in await old.roles_of(user):

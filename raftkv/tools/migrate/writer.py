@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client import EtcdError, NotFound, PermissionDenied, Refused
@@ -130,10 +130,6 @@ def _is_too_large(rejection: Refused) -> bool:
 
 def size_of(key: bytes, kv: kv_pb2.KeyValue | None) -> int:
     return len(key) + (0 if kv is None else len(kv.value)) + _OVERHEAD_BYTES
-
-
-def puts(kvs: Iterable[kv_pb2.KeyValue], reserved: bytes) -> dict[bytes, kv_pb2.KeyValue | None]:
-    return {kv.key: kv for kv in kvs if kv.key != reserved}
 
 
 def explained(rejection: EtcdError, side: Side) -> ImportFailed:
