@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.config.loader import load
+from raftkv.errors import StartError
 from raftkv.observability.logging import setup
-from raftkv.tools.statefulset.kubernetes import Kubernetes, NoServiceAccount
+from raftkv.tools.statefulset.kubernetes import Kubernetes
 from raftkv.tools.statefulset.start import Pod, prepare, settings
 from raftkv.tools.statefulset.supervisor import Supervisor
 
@@ -40,6 +41,6 @@ def serve(session: Session) -> int:
 def _kubernetes(pod: Pod) -> Kubernetes | None:
     try:
         return Kubernetes(pod.pods, os.environ)
-    except NoServiceAccount as failure:
+    except StartError as failure:
         _log.warning("running without the Kubernetes API", extra={"kv": {"reason": str(failure)}})
         return None

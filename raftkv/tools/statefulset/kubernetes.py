@@ -28,10 +28,6 @@ _RELEASE_LABEL: Final = "raftkv/release-hash"
 _QUESTION: Final = "raftkv/can-leave"
 
 
-class NoServiceAccount(StartError):
-    """This process does not run in a pod with a token."""
-
-
 class ApiUnreachable(NotYet):
     """The API server has not responded, or has a problem of its own."""
 
@@ -50,12 +46,12 @@ class Kubernetes:
     """Its methods raise NotYet."""
 
     def __init__(self, pods: Pods, environ: Mapping[str, str]) -> None:
-        """Raises NoServiceAccount."""
+        """Raises StartError unless this process runs in a pod with a service account."""
         try:
             self._address = environ["KUBERNETES_SERVICE_HOST"], int(environ["KUBERNETES_SERVICE_PORT"])
             namespace = (SERVICE_ACCOUNT / "namespace").read_text().strip()
         except (KeyError, ValueError, OSError) as failure:
-            raise NoServiceAccount(
+            raise StartError(
                 f"the members follow `replicas` only in pods with a service account, and this has none ({failure})",
                 "Use the Helm chart or the manifests of this release",
             ) from failure
