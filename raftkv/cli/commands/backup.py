@@ -241,7 +241,7 @@ def verify(session: Session) -> None:
     remove_on_signal()
     with (
         translating_storage_errors(f"cannot restore from {target} in scratch space"),
-        progress_bar(args, "verifying") as progress,
+        progress_bar(args, "verifying", of_bytes=False) as progress,
     ):
         verified = verify_backup(
             target, generations, progress, full=args["full"], work_dir=args["work-dir"], identities=identities
@@ -333,7 +333,7 @@ def restore(session: Session) -> None:
     ):
         path = file if file and not recipients else scratch / "snapshot.db"
         chosen = choose(target, generations, args.values.get("history"), wanted, scratch, identities, time_text)
-        with progress_bar(args, "replaying") as progress:
+        with progress_bar(args, "replaying", of_bytes=False) as progress:
             made = make_snapshot(target, chosen, wanted, path, progress, identities)
         if has_others and not made.is_final:
             raise _may_grow(args)
