@@ -68,7 +68,7 @@ _OWN_READERS: Final = 24
 class Backend:
     """An open store.
 
-    `tables`: the table handles. `finish_defragment` and `install` replace them, so do not keep them elsewhere.
+    `tables`: may be kept elsewhere. After `finish_defragment` and `install` it is a new tuple of the same tables.
     `size_bytes`: up to the end of the last used page, as of the last commit.
     """
 
@@ -235,7 +235,7 @@ class Backend:
         self._copy_on_write.report(directory)
         return self
 
-    def _attach(self, record: CheckpointRecord) -> None:
+    def _attach(self, record: CheckpointRecord, earlier: Tables | None = None) -> None:
         """Opens the environment. data.mdb is at the snapshot of `record`."""
         self._partial_txn_id = 0  # another file may have lower numbers
         self._fd = open_without_atime(self._path)
@@ -275,7 +275,7 @@ class Backend:
             self._space = SpaceTracker(reservation, self.page_size, lambda: self.disk_free_bytes, self._copy_on_write)
             self._note_commit()
             self._space.reserve_if_possible()
-            self._open = environment.OpenTables(self._env, self._path, self.report_corruption)
+            self._open = environment.OpenTables(self._env, self._path, self.report_corruption, earlier)
             self.tables = self._open.tables
             for table in self.tables:
                 table.reserve = self._reserve_copy
@@ -715,8 +715,7 @@ class Backend:
         return True
 
     def finish_defragment(self, job: Defragmentation) -> None:
-        """Replaces the store with the defragmented copy, and opens it. `tables` are new; the transaction of `read` is
-        closed. Blocks.
+        """Replaces the store with the defragmented copy, and opens it. The transaction of `read` is closed. Blocks.
 
         Nothing may have been written since the last round began. Raises PinsOpenError while snapshots are pinned: wait
         and call again, or abandon. Raises BackendError after an earlier failure. An OSError leaves the backend closed;
@@ -748,11 +747,11 @@ class Backend:
     def install(self, received: ReceivedSnapshot) -> None:
         """Replaces this store with a received snapshot. Blocks briefly.
 
-        Only after the WAL has a durable record of it: see `resolve_received`. The open transaction is dropped, `tables`
-        are new, the transaction of `read` is closed, and all state in memory must be loaded again. Raises PinsOpenError
-        while snapshots are pinned: wait (`blocking_pin_count`, `reject_pins`) and call again. Raises BackendError after
-        an earlier failure, and OSError if the swap fails, which leaves the backend closed. Exit the process in both
-        cases; the next start finishes the swap.
+        Only after the WAL has a durable record of it: see `resolve_received`. The open transaction is dropped, the
+        transaction of `read` is closed, and all state in memory must be loaded again. Raises PinsOpenError while
+        snapshots are pinned: wait (`blocking_pin_count`, `reject_pins`) and call again. Raises BackendError after an
+        earlier failure, and OSError if the swap fails, which leaves the backend closed. Exit the process in both cases;
+        the next start finishes the swap.
         """
         assert received.done, "the received snapshot is incomplete"
         assert received.path.parent == self._directory, "received for another directory"
@@ -791,7 +790,7 @@ class Backend:
             datadir.finish_swap(self._directory, consistent)
             record = datadir.load_checkpoint(self._directory)
             assert record is not None
-            self._attach(record._replace(boot_id=self._durability.record.boot_id))
+            self._attach(record._replace(boot_id=self._durability.record.boot_id), self.tables)
         except BaseException as failure:
             self._detach()
             # The directory may have either store now, so `close` must not write a checkpoint.

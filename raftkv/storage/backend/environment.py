@@ -136,7 +136,10 @@ class OpenTables:
     """The tables of one environment, and its header (header.py). Raises OldFormatError or CorruptionError unless
     it has the current format. Writes nothing. `path`: for messages."""
 
-    def __init__(self, env: lmdb.Environment, path: Path, on_corrupt: OnCorrupt | None = None) -> None:
+    def __init__(
+        self, env: lmdb.Environment, path: Path, on_corrupt: OnCorrupt | None = None, earlier: Tables | None = None
+    ) -> None:
+        """`earlier`: the tables of the closed store that this one replaces. They continue in this one."""
         self._env = env
         self._path = path
         self._on_corrupt = on_corrupt
@@ -150,7 +153,7 @@ class OpenTables:
         try:
             if (version := self._read_header()[0]) != SCHEMA_VERSION:
                 raise OldFormatError(f"{path} has format {version}, and has not been converted")
-            self.tables = Tables(*map(self._open, Tables._fields))  # type: ignore[arg-type]
+            self.tables = Tables(*[self._open(name, earlier) for name in Tables._fields])  # type: ignore[arg-type]
             self.load_digests()
         except lmdb.Error as error:
             raise from_lmdb(error, path) from error
@@ -200,12 +203,16 @@ class OpenTables:
             version, digests = (read.get(key, None, self._header) for key in (VERSION_KEY, DIGESTS_KEY))
         return parse_header(version, digests, self._path)
 
-    def _open(self, name: str) -> Table:
+    def _open(self, name: str, earlier: Tables | None) -> Table:
         try:
             db = open_db(self._env, disk_name(name), has_duplicates=name in DUP_TABLES, create=False)
         except lmdb.NotFoundError:
             raise self._report(f"not a complete raftkv store: the table {name} is missing") from None
-        return _table_class(name)(name, db, self._report)
+        if earlier is None:
+            return _table_class(name)(name, db, self._report)
+        table: Table = getattr(earlier, name)
+        table.db, table.hidden_pages = db, 0
+        return table
 
     def _report(self, found: str) -> CorruptionError:
         error = CorruptionError(self._path, found, REBUILD)

@@ -38,11 +38,11 @@ HIDDEN_PAGES: Final = 3
 
 
 class Table:
-    """Valid until the environment is reopened (`Backend.finish_defragment`, `Backend.install`)."""
+    """Stays valid when the store is replaced (`Backend.finish_defragment`, `Backend.install`); `db` changes then."""
 
     def __init__(self, name: str, db: Db, report: Report) -> None:
         self.name: Final = name
-        self.db: Final = db
+        self.db = db
         self.salt: Final = salt_of(name)
         self._report: Final = report
         self.reserve: Callable[[int], None] | None = None

@@ -62,6 +62,7 @@ def test_received_snapshot_replaces_the_store(transfer: Transfer, stores: Stores
     assert old_tables.current.get(backend.read(), b"000") == OLD[b"000"]
     backend.install(transfer.received)
     assert backend.tables is not old_tables
+    assert backend.tables == old_tables
     assert content(backend) == NEW
     assert backend.tables.meta.get(backend.read(), Meta.MEMBER_ID) == pack_u64(OUR_ID)
     assert backend.tables.meta.get(backend.read(), Meta.CONSISTENT_INDEX) == pack_consistent_index(*POSITION)

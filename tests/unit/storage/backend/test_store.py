@@ -295,6 +295,7 @@ def test_defragment_shrinks_and_loses_nothing(tmp_path: Path, stores: Stores) ->
     assert backend.size_bytes < before / 10
     assert backend.size_bytes - backend.in_use_bytes < 8192
     assert backend.tables is not old_tables
+    assert backend.tables == old_tables
     assert content(backend) == rest
     fill(backend, {b"after": b"1"})
     stores.close(backend)
