@@ -270,10 +270,7 @@ class Node:
         self._pausables: tuple[Pausable, ...] = (*writers, self.checkpoints)
         self._swap_lock = asyncio.Lock()
         """Held while the open store is being replaced."""
-        rebindables = (self._machines, self.hub)
-        self.defragmenter = Defragmenter(
-            backend, self.scheduler, writers, self.checkpoints, rebindables, fail, self._swap_lock
-        )
+        self.defragmenter = Defragmenter(backend, self.scheduler, writers, self.checkpoints, fail, self._swap_lock)
         self._maintained.subscribe(self.scrubber.on_tick)
         self._lease_checkpoints = LeaseCheckpoints(
             self.raft,
@@ -636,10 +633,8 @@ class Node:
 
     def _on_store_replaced(self) -> None:
         """A snapshot was installed: load everything in memory from it."""
-        tables = self.backend.tables
-        self._machines.rebind(tables)
         self.applier.load()
-        self.hub.resync_all(tables)
+        self.hub.resync_all()
         self.quota.update()
         # Requests in flight may be applied in that store already, and then no entry will bring their results. They
         # would look lost, and be applied twice.

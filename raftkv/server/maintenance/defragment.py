@@ -1,8 +1,8 @@
 """Defragmentation: rewrites the store without its free pages, while reads and writes continue.
 
-The store is copied, and the copy catches up in rounds. Then writers are paused for a last round and the swap, and get
-the new table handles. They are paused, not rejected: proposals accumulate in their bounded queue and are applied
-afterwards. A crash at any point leaves either the old store or the new one; the backend ensures that.
+The store is copied, and the copy catches up in rounds. Then writers are paused for a last round and the swap. They
+are paused, not rejected: proposals accumulate in their bounded queue and are applied afterwards. A crash at any point
+leaves either the old store or the new one; the backend ensures that.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from raftkv.server.errors import NodeError
 if TYPE_CHECKING:
     from raftkv.scheduler import Job, Scheduler
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend, Defragmentation, Tables
+    from raftkv.storage.backend import Backend, Defragmentation
 
 _log = logging.getLogger(__name__)
 
@@ -57,11 +57,6 @@ class Pausable(Protocol):
     def resume(self) -> None: ...
 
 
-class Rebindable(Protocol):
-    def rebind(self, tables: Tables) -> None:
-        """The store was reopened, so the old table handles are invalid."""
-
-
 class DefragmentRejected(NodeError):
     """A snapshot is being installed, long reads kept the old store open, or the member is stopping."""
 
@@ -73,7 +68,6 @@ class Defragmenter:
         scheduler: Scheduler,
         writers: Sequence[Pausable],
         checkpoints: Pausable,
-        rebindables: Sequence[Rebindable],
         on_failed: Callable[[Exception], None],
         swap_lock: asyncio.Lock,
     ) -> None:
@@ -85,7 +79,6 @@ class Defragmenter:
         self._scheduler = scheduler
         self._writers = writers
         self._checkpoints = checkpoints
-        self._rebindables = rebindables
         self.running = False
         self._halted = False
         self._job: Defragmentation | None = None
@@ -177,8 +170,6 @@ class Defragmenter:
             # The old store is closed and the new one is not open. The next start finishes this.
             self._on_failed(failure)
             raise
-        for each in self._rebindables:
-            each.rebind(self._backend.tables)
 
     @contextmanager
     def _paused(self, parts: Sequence[Pausable]) -> Iterator[None]:

@@ -68,8 +68,7 @@ def revision_split() -> Iterator[Replacement]:
 
 @bug("watchers miss the changes in an installed snapshot", workloads="watch", faults="partition freeze")
 def event_lost_with_new_store() -> Iterator[Replacement]:
-    def resync(hub: WatchHub, tables: Any) -> None:
-        hub.rebind(tables)
+    def resync(hub: WatchHub) -> None:
         hub._revision = hub._history.current_revision
 
     yield WatchHub, "resync_all", resync

@@ -169,7 +169,7 @@ def test_observer_resumes_after_a_snapshot_is_installed(services: Services, chan
         services.node.add(*put(b"x"))
     services.node.add(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=5))
     services.node.commit(published=False)
-    services.node.hub.resync_all(services.node.backend.tables)
+    services.node.hub.resync_all()
     services.node.catch_up()
     services.settle()
     values = [value for _, _, value in observed(call)]

@@ -83,7 +83,6 @@ def test_changes_survive_a_defragmentation_between_steps(fake_node: FakeNode) ->
     job = fake_node.backend.begin_defragment()
     job.run()
     fake_node.backend.finish_defragment(job)
-    fake_node.store.rebind(fake_node.backend.tables)
 
     fake_node.run_steps()
     assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 3

@@ -166,7 +166,7 @@ def test_waiter_recovers_after_a_snapshot_is_installed(services: Services, compa
     if compacted:
         services.node.add(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=5))
     services.node.commit(published=False)
-    services.node.hub.resync_all(services.node.backend.tables)
+    services.node.hub.resync_all()
     services.node.catch_up()
     services.settle()
     assert locked(waiter).key == b"n/2"

@@ -92,7 +92,6 @@ def test_the_count_starts_again_if_the_store_is_replaced(fake_node: FakeNode) ->
     while not backend.pin_count:
         fake_node.scheduler.run(max_steps=1)
     defragment(backend)
-    fake_node.store.rebind(backend.tables)
     fake_node.run_steps()
     assert (call.keys(), call.chunks()[-1].count, call.finished) == (KEYS[:1], 9, True)
 

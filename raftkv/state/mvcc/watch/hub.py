@@ -317,10 +317,9 @@ class WatchHub:
         """Switches to the table handles of the reopened environment (Defragment)."""
         self._catchup.rebind(tables.events)
 
-    def resync_all(self, tables: Tables) -> None:
+    def resync_all(self) -> None:
         """Call after a snapshot was installed. The revisions that were skipped were not published, so every watcher
         reads them from the store. It is cancelled if they are compacted."""
-        self.rebind(tables)
         published, self._revision = self._revision, self._history.current_revision
         assert self._revision >= published, "an installed store is never older"
         for watcher in list(self._live):

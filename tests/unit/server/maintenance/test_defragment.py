@@ -6,7 +6,6 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -32,7 +31,7 @@ class Checkpoints:
 
 
 class Harness:
-    """A real store with free pages. Also acts as a writer that is paused and rebound."""
+    """A real store with free pages. Also acts as a writer that is paused."""
 
     def __init__(self, directory: Path) -> None:
         self.backend = Backend.open(directory, map_size_bytes=64 << 20, reserve_step_bytes=64 << 10)
@@ -41,11 +40,12 @@ class Harness:
         self.log: list[str] = []
         self.fatal: list[Exception] = []
         self.tables = self.backend.tables
+        self._seen_tables = self.tables
         self.swap_lock = asyncio.Lock()
         self.scheduler = Scheduler(asyncio.get_running_loop(), self.fatal.append)
         self.checkpoints = Checkpoints()
         self.defragmenter = Defragmenter(
-            self.backend, self.scheduler, (self,), self.checkpoints, (self,), self.fatal.append, self.swap_lock
+            self.backend, self.scheduler, (self,), self.checkpoints, self.fatal.append, self.swap_lock
         )
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -62,11 +62,10 @@ class Harness:
         self.log.append("settled")
 
     def resume(self) -> None:
+        if self.backend.tables is not self._seen_tables:
+            self._seen_tables = self.backend.tables
+            self.log.append("swap")
         self.log.append("resume")
-
-    def rebind(self, tables: Any) -> None:
-        self.log.append("rebind")
-        self.tables = tables
 
     def assert_usable(self) -> None:
         """Readable, writable, and ready for another try."""
@@ -88,7 +87,7 @@ async def test_file_shrinks_and_writers_resume(harness: Harness) -> None:
     before = harness.backend.size_bytes
     await harness.defragmenter.run()
     assert harness.backend.size_bytes < before
-    assert harness.log == ["pause", "settled", "rebind", "resume"]
+    assert harness.log == ["pause", "settled", "swap", "resume"]
     harness.assert_usable()
     await harness.defragmenter.run()
     harness.assert_usable()
@@ -124,7 +123,7 @@ async def test_writer_that_never_stops_is_paused_only_for_the_last_round(
     await harness.defragmenter.run()
     writes = harness.log.index("pause")
     assert writes >= 2
-    assert harness.log[writes:] == ["pause", "settled", "round", "rebind", "resume"]
+    assert harness.log[writes:] == ["pause", "settled", "round", "swap", "resume"]
     assert [harness.get(b"%d" % number) for number in range(writes)] == [b"v"] * writes
     assert not harness.checkpoints.is_paused
 
@@ -147,12 +146,12 @@ async def test_long_read_that_starts_during_the_pause_ends_the_pause(
     async def start_reading() -> None:
         if harness.log == ["pause"]:
             pin = harness.backend.pin()
-            monkeypatch.setattr(harness, "resume", lambda: (harness.log.append("resume"), pin.close()))
+            monkeypatch.setattr(harness, "resume", lambda: (Harness.resume(harness), pin.close()))
 
     monkeypatch.setattr(module, "WAIT_FOR_READERS_S", 600.0)
     monkeypatch.setattr(harness, "settled", start_reading)
     await harness.defragmenter.run()
-    assert harness.log == ["pause", "resume", "pause", "rebind", "resume"]
+    assert harness.log == ["pause", "resume", "pause", "swap", "resume"]
 
 
 async def test_stopping_the_scheduler_ends_a_round(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -198,7 +197,7 @@ async def test_swap_does_not_wait_for_snapshot_transfer(harness: Harness, monkey
 
 async def test_concurrent_defragmentations_take_turns(harness: Harness) -> None:
     await asyncio.gather(*(harness.defragmenter.run() for _ in range(3)))
-    assert harness.log == ["pause", "settled", "rebind", "resume"] * 3
+    assert harness.log == ["pause", "settled", "swap", "resume"] * 3
     harness.assert_usable()
 
 
@@ -226,7 +225,7 @@ async def test_snapshot_install_waits_for_defragmentation(
     async with harness.swap_lock:
         harness.log.append("replace")
     await asyncio.gather(running, return_exceptions=True)
-    assert harness.log == [*([] if fails else ["pause", "settled", "rebind", "resume"]), "replace"]
+    assert harness.log == [*([] if fails else ["pause", "settled", "swap", "resume"]), "replace"]
 
 
 @pytest.mark.parametrize("copied", [False, True])
@@ -295,4 +294,4 @@ async def test_failed_swap_stops_the_member(harness: Harness, monkeypatch: pytes
     with pytest.raises(PinsOpenError) as failure:
         await harness.defragmenter.run()
     assert harness.fatal == [failure.value]
-    assert "rebind" not in harness.log
+    assert "swap" not in harness.log

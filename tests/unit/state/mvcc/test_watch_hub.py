@@ -370,7 +370,7 @@ def test_watchers_resume_after_a_snapshot_is_installed_w60(history: WatchedHisto
     beyond = hub.watch(sink, 2, b"k", b"", start_revision=9)
     for value in (b"2", b"3", b"4"):
         history.commit([(b"k", value)])
-    hub.resync_all(history.tables)
+    hub.resync_all()
     assert hub.revision == 5
     assert hub.synced(sink) is None
     catch_up(history, hub)

@@ -196,7 +196,7 @@ class HubModel(RuleBasedStateMachine):
         self.history.commit(*revisions)
         if compact and self.history.current_revision > self.history.compacted_revision:
             self.history.compact(self.history.current_revision)
-        self.hub.resync_all(self.history.tables)
+        self.hub.resync_all()
 
     @rule(
         sink=st.integers(0, 2),
