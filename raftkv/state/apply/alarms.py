@@ -37,10 +37,6 @@ class Alarms:
         self._active = [alarm for alarm, _ in stored]
         self._by_member = {alarm for alarm, origin in stored if origin == _BY_MEMBER}
 
-    def rebind(self, tables: Tables) -> None:
-        """The database was reopened, so its old table handles are invalid."""
-        self._tables = tables
-
     @property
     def any_active(self) -> bool:
         return bool(self._active)

@@ -124,11 +124,8 @@ class Applier:
         return self._handlers.is_new_cluster(self._store)
 
     def load(self) -> None:
-        """Read the whole state from the backend, after opening it and after a snapshot has replaced the store. In the
-        second case, `StateMachines.rebind` must be called first.
-
-        Raises SchemaError.
-        """
+        """Read the whole state from the backend, after opening it and after a snapshot has replaced the store. Raises
+        SchemaError."""
         txn, meta = self._backend.read(), self._backend.tables.meta
         self.index, self.term = unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
         self.conf_state = _decode_conf_state(meta.get(txn, Meta.CONF_STATE))

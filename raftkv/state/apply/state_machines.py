@@ -1,4 +1,4 @@
-"""The parts of the replicated state. Each holds handles of the backend's tables, and some of their content."""
+"""The parts of the replicated state. Each holds the backend's tables, and some of their content."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftkv.state.membership import Members
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
     from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend, ReadTxn, Tables
+    from raftkv.storage.backend import Backend, ReadTxn
 
 
 class StateMachines(NamedTuple):
@@ -30,11 +30,6 @@ class StateMachines(NamedTuple):
         tables = backend.tables
         auth = AuthStore(tables, partial(reserve_record, backend))
         return cls(store, Lessor(tables, lease_ttls), Members(tables), Alarms(tables), auth)
-
-    def rebind(self, tables: Tables) -> None:
-        """The data file was replaced, so the old handles are dead."""
-        for each in self:
-            each.rebind(tables)
 
     def load(self, txn: ReadTxn) -> None:
         for each in self:

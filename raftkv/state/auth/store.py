@@ -103,10 +103,6 @@ class AuthStore:
         user = self._users.get(_name_of(earlier))
         return user is None or (user.password != earlier.password and changes >= _CHANGES_TO_REPLACE_USER)
 
-    def rebind(self, tables: Tables) -> None:
-        """The database was reopened, so its old table handles are invalid."""
-        self._tables = tables
-
     # --- enable and disable -------------------------------------------------------------------------------------------
 
     def enable(self, txn: WriteTxn) -> None:

@@ -80,10 +80,6 @@ class Lessor:
             lease_id = unpack_lease_id(key)
             self._leases[lease_id] = Lease(lease_id, *unpack_lease(value))
 
-    def rebind(self, tables: Tables) -> None:
-        """The database was reopened (Defragment, snapshot), so its old table handles are invalid."""
-        self._tables = tables
-
     def __len__(self) -> int:
         return len(self._leases)
 

@@ -111,10 +111,6 @@ class Members:
         self._by_id = {member.id: member for member in members}
         self._removed = {unpack_u64(key) for key, _ in self._tables.members_removed.items(txn)}
 
-    def rebind(self, tables: Tables) -> None:
-        """The database was reopened, so its old table handles are invalid."""
-        self._tables = tables
-
     def __iter__(self) -> Iterator[Member]:
         return iter(self._by_id.values())
 

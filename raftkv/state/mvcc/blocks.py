@@ -120,10 +120,6 @@ class Blocks:
         copy._dirty, copy._large, copy._changes = self._dirty.copy(), self._large.copy(), self._changes
         return copy
 
-    def rebind(self, tables: Tables) -> None:
-        """Switches to the table handles of the reopened environment. The data is the same."""
-        self._tables = tables
-
     def note_created(self, key: bytes, revision: int, *, has_tombstone: bool) -> None:
         """Counts a key that is created at this main revision. Hot path."""
         at = self.add(key, 1, 0 if has_tombstone else 1)

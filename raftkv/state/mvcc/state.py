@@ -1,4 +1,4 @@
-"""The store's in-memory state: the handles of its tables, its revisions, and the counters of its keys.
+"""The store's in-memory state: its tables, its revisions, and the counters of its keys.
 
 Scans, writers, hashes and compaction all work on one StoreState; everything else is in the tables. `Store` (store.py)
 is a StoreState with the operations that the rest of raftkv calls.

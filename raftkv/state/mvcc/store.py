@@ -33,7 +33,7 @@ from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import KEY_CHUNK, REVISION_BYTES, Meta, Tables, unpack_revision, unpack_u64
 
-_COPIED: Final = ("tables", "current_revision", "compacted_revision", "jump_due_after", "compress", "follows_36")
+_COPIED: Final = ("current_revision", "compacted_revision", "jump_due_after", "compress", "follows_36")
 """Attributes that `fork` and `join` copy unchanged."""
 _COUNTERS: Final = ("puts", "deletes", "deletions", "ranges", "transactions")
 """Attributes of StoreState that a fork counts from 0."""
@@ -70,11 +70,6 @@ class Store(StoreState):
         self.jump_due_after = read_due(txn, tables)
         self.blocks.load(txn, self.current_revision)
         self.quotas = load_quotas(txn, tables, self.current_revision)
-
-    def rebind(self, tables: Tables) -> None:
-        """Switches to the table handles of the reopened environment. The data is the same (Defragment)."""
-        self.tables = tables
-        self.blocks.rebind(tables)
 
     def fork(self) -> Store:
         """A copy of the state, for a writer whose changes must not be seen yet. Write nothing here before `join`."""

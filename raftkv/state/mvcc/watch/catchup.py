@@ -99,10 +99,6 @@ class Catchup:
     def __bool__(self) -> bool:
         return bool(self._scans)
 
-    def rebind(self, events: Events) -> None:
-        """Switches to the table handle of the reopened environment."""
-        self._events = events
-
     def oldest_position(self) -> int | None:
         return min((scan.position for scan in self._scans), default=None)
 

@@ -313,10 +313,6 @@ class WatchHub:
 
     # --- store replacement ----------------------------------------------------------------------------------
 
-    def rebind(self, tables: Tables) -> None:
-        """Switches to the table handles of the reopened environment (Defragment)."""
-        self._catchup.rebind(tables.events)
-
     def resync_all(self) -> None:
         """Call after a snapshot was installed. The revisions that were skipped were not published, so every watcher
         reads them from the store. It is cancelled if they are compacted."""

@@ -136,8 +136,6 @@ class Machine:
         received.finish(Expected(copy.consistent_index, copy.term, CLUSTER_ID, conf_state, MEMBER_ID))
         copy.close()
         self.backend.install(received)
-        for each in (self.store, self.lessor, self.members, self.alarms, self.auth):
-            each.rebind(self.backend.tables)
         self.applier.load()
 
     def reset(self) -> None:

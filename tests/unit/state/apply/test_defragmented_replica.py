@@ -29,8 +29,6 @@ def catch_up(machine: Machine, job: Defragmentation) -> None:
 def swap(machine: Machine, job: Defragmentation) -> None:
     catch_up(machine, job)
     machine.backend.finish_defragment(job)
-    for each in (machine.store, machine.lessor, machine.members, machine.alarms, machine.auth):
-        each.rebind(machine.backend.tables)
 
 
 @pytest.mark.slow

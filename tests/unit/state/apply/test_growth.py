@@ -59,7 +59,6 @@ def fill(machine: Machine, requests: Iterable[Request]) -> None:
     run_to_end(job.steps())
     job.sync()
     machine.backend.finish_defragment(job)
-    machine.applier.machines.rebind(machine.backend.tables)
     machine.applier.load()
 
 

@@ -38,7 +38,6 @@ def fill(machine: Machine, requests: Iterable[Request]) -> None:
     job = machine.backend.begin_defragment()
     job.run()
     machine.backend.finish_defragment(job)
-    machine.applier.machines.rebind(machine.backend.tables)
     machine.applier.load()
 
 

@@ -183,13 +183,3 @@ def test_record_has_the_same_fields_as_the_member_message() -> None:
 def test_error_for_a_corrupt_record_names_the_table(disk: Disk) -> None:
     with pytest.raises(SchemaError, match="members: a record of 2 bytes"):
         disk.put("members", pack_u64(1), b"\xff\xff")
-
-
-def test_rebind_after_the_database_was_reopened(disk: Disk) -> None:
-    """Defragment: the state in memory stays, with the new table handles."""
-    disk.add(ONE)
-    moved = disk.tables.members_removed
-    disk.members.rebind(disk.tables._replace(members=moved))
-    disk.add(HUGE)
-    with disk.env.begin() as txn:
-        assert [key for key, _ in moved.items(txn)] == [pack_u64(HUGE.id)]

@@ -133,24 +133,6 @@ def test_txn44_uncommitted_revision_is_in_the_future(disk: Disk) -> None:
         writer.end()
 
 
-def test_store_works_after_its_environment_was_reopened(disk: Disk) -> None:
-    """As in Defragment: new handles, same data, nothing loaded again."""
-    disk.put(b"a")
-    with disk.batch() as writer:
-        writer.begin()
-        writer.put(b"b", b"")
-        writer.end()
-    store = disk.store
-    disk.reopen()
-    disk.store = store
-    store.rebind(disk.tables)
-    disk.put(b"c")
-    disk.compact(4)
-    with disk.read() as txn:
-        assert [state.key for state in store.states(txn, b"a", b"z")] == [b"a", b"b", b"c"]
-    assert disk.problems() == []
-
-
 @pytest.mark.parametrize("shrink", ["delete", "put"])
 def test_removed_large_value_frees_its_pages(disk: Disk, shrink: str) -> None:
     """PY-31: also when it was written and removed between two commits."""
