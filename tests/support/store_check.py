@@ -14,21 +14,21 @@ from typing import TYPE_CHECKING
 from raftkv.state.mvcc.blocks import COUNTERS, HAS_LONG_KEYS, Blocks
 from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, delete_event, encode_kv, parse_event
 from raftkv.state.mvcc.compression import decompress_event
+from raftkv.state.mvcc.records import is_live
 from raftkv.state.mvcc.userkeys import FIRST_KEY
 from raftkv.storage.backend.checked_table import CheckedTable
 from raftkv.storage.backend.checksums import sum_records
 from raftkv.storage.backend.errors import CorruptionError, SchemaError
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import (
+    CURRENT_HEADER,
     KEY_CHUNK,
-    LONGER_KEY_BYTES,
+    LONGER,
     NODE_ID_BYTES,
     Meta,
     Tables,
     pack_revision,
     short_key,
-    unpack_current,
-    unpack_node_key,
     unpack_revision,
     unpack_u64,
 )
@@ -58,17 +58,23 @@ def check(txn: ReadTxn, store: Store) -> list[str]:
 def _user_keys(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
     """Yield (user key, record) in table order, walking the trie of long keys with an explicit stack."""
     for key, value in tables.current.items(txn):
-        if len(key) != LONGER_KEY_BYTES:
+        if not _is_branch(key):
             yield key, value
             continue
         below = [(key[:KEY_CHUNK], entry) for entry in reversed(_children(txn, tables, value))]
         while below:
             prefix, (entry, inner) = below.pop()
-            _, chunk, longer = unpack_node_key(entry)
-            if longer:
-                below.extend((prefix + chunk, e) for e in reversed(_children(txn, tables, inner)))
+            chunk = entry[NODE_ID_BYTES:]
+            if _is_branch(chunk):
+                below.extend((prefix + chunk[:KEY_CHUNK], e) for e in reversed(_children(txn, tables, inner)))
             else:
                 yield prefix + chunk, inner
+
+
+def _is_branch(chunk: bytes) -> bool:
+    if not chunk or chunk[KEY_CHUNK:] not in (b"", LONGER):
+        raise SchemaError("current: neither a chunk nor a branch")
+    return len(chunk) > KEY_CHUNK
 
 
 def _children(txn: ReadTxn, tables: Tables, node: bytes) -> list[tuple[bytes, bytes]]:
@@ -99,10 +105,12 @@ def _check_order(records: dict[bytes, bytes]) -> Iterator[str]:
 def _check_long_keys(txn: ReadTxn, tables: Tables) -> Iterator[str]:
     """Every node of `current_ext` has exactly one parent branch, and every branch leads to a non-empty node."""
     nodes = {entry[:NODE_ID_BYTES] for entry, _ in tables.current_ext.items(txn)}
-    branches = [value for key, value in tables.current.items(txn) if len(key) == LONGER_KEY_BYTES]
-    branches += [value for entry, value in tables.current_ext.items(txn) if unpack_node_key(entry)[2]]
+    branches = [value for key, value in tables.current.items(txn) if _is_branch(key)]
+    branches += [value for entry, value in tables.current_ext.items(txn) if _is_branch(entry[NODE_ID_BYTES:])]
     if sorted(branches) != sorted(nodes):
         yield "current_ext: branches and nodes do not match one to one"
+    if bytes(NODE_ID_BYTES) in nodes:
+        yield "current_ext: a node has id 0"
     raw_next = tables.meta.get(txn, Meta.NEXT_NODE_ID)
     if nodes and (raw_next is None or max(nodes) >= raw_next):
         yield "current_ext: a node id is not below the next id to allocate"
@@ -127,11 +135,12 @@ def _check_events(
         if record is None:
             yield f"events: {state.key[:40]!r} is not in current"
         elif record.startswith(revision):
-            numbers = unpack_current(record)
-            in_event = (state.create, state.mod, state.version, state.lease)
-            if in_event != (numbers.create, numbers.mod_main, numbers.version, numbers.lease) and numbers.live:
+            mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
+            if not (0 < create <= mod and version > 0 if is_live(record) else mod > 0 == create == version == lease):
+                yield f"current: the record of {state.key[:40]!r} has impossible numbers"
+            if (state.create, state.mod, state.version, state.lease) != (create, mod, version, lease):
                 yield f"events: the newest event of {state.key[:40]!r} differs from its record"
-            if numbers.live == (event[0] == DELETE_TYPE):
+            if is_live(record) == (event[0] == DELETE_TYPE):
                 yield f"events: the newest event of {state.key[:40]!r} and its record disagree on whether it is deleted"
     for short, revision in sorted(unseen):
         yield f"events: revision {unpack_revision(revision)[0]} of {short[:40]!r} is missing"
@@ -160,7 +169,7 @@ def _check_blocks(txn: ReadTxn, store: Store, records: dict[bytes, bytes]) -> It
     for key, record in records.items():
         at = bisect_right(blocks.starts, key) - 1
         entries[at] += 1
-        live[at] += unpack_current(record).live
+        live[at] += is_live(record)
     if (live, entries) != (blocks.live, blocks.entries):
         yield "blocks: the counters in memory differ from current"
     yield from _check_live_keys(blocks, records)
@@ -173,7 +182,7 @@ def _check_blocks(txn: ReadTxn, store: Store, records: dict[bytes, bytes]) -> It
 def _check_live_keys(blocks: Blocks, records: dict[bytes, bytes]) -> Iterator[str]:
     live_keys: list[list[bytes]] = [[] for _ in blocks.starts]
     for key, record in sorted(records.items()):
-        if unpack_current(record).live:
+        if is_live(record):
             live_keys[bisect_right(blocks.starts, key) - 1].append(key)
     for listed, keys in zip(blocks.live_keys, live_keys, strict=True):
         if listed not in (None, HAS_LONG_KEYS, tuple(keys)):
@@ -202,5 +211,5 @@ def _check_numbers(
         old = [revision for revision in history.get(short_key(key), []) if revision < bound]
         if len(old) + (record < bound) > 1:
             yield f"compaction left superseded revisions of {key[:40]!r}"
-        if record < tombstones_from and not unpack_current(record).live:
+        if record < tombstones_from and not is_live(record):
             yield f"compaction left the tombstone of {key[:40]!r}"

@@ -26,9 +26,6 @@ SCHEMA_VERSION: Final = 3
 UNCHECKED_VERSIONS: Final = frozenset({1, 2})
 """Formats without checksums: see `raftkv.storage.upgrade`. Of this package, only `integrity` reads them."""
 
-MAX_TABLE_KEY_BYTES: Final = 511
-"""LMDB's limit for a key, and for a value of a DUPSORT table."""
-
 MAX_USER_KEY_BYTES: Final = 1 << 30
 """A sanity check. The real limit is the request size, which the API checks."""
 
@@ -37,9 +34,9 @@ class Tables(NamedTuple):
     """All tables. Field names are the names on disk, and their order is that of the digests (header.py)."""
 
     current: Table
-    """user key (<= KEY_CHUNK bytes), or chunk + LONGER -> record, or child node id. See `unpack_current`."""
+    """user key (<= KEY_CHUNK bytes), or chunk + LONGER -> record, or child node id. See `CURRENT_HEADER`."""
     current_ext: Table
-    """node id 8B + chunk, or node id 8B + chunk + LONGER -> record, or child node id. See `unpack_node_key`."""
+    """node id 8B + chunk, or node id 8B + chunk + LONGER -> record, or child node id. No node has id 0."""
     events: Events
     """revision (`pack_revision`) -> etcd `Event` protobuf bytes, perhaps compressed (state/mvcc/compression.py). New
     events are appended at the end. Values are stored only here."""
@@ -222,42 +219,11 @@ def unpack_revision(raw: bytes) -> tuple[int, int]:
 # --- current ------------------------------------------------------------------------------------------------
 
 CURRENT_HEADER: Final = Struct(">QIQQq")
-"""mod main, mod sub, create, version, lease. Then LIVE, or nothing for a tombstone."""
+"""mod main, mod sub, create, version, lease. Then LIVE, or nothing for a tombstone, whose last three are 0."""
 CURRENT_HEADER_BYTES: Final = CURRENT_HEADER.size
 LIVE: Final = b"\x00"
 """Follows the header of a live key. So a record's length says whether the key is alive. Its value is in `events`, at
 the revision with which the record starts."""
-
-
-class CurrentRecord(NamedTuple):
-    """Newest revision of one key. A tombstone has create = version = lease = 0."""
-
-    mod_main: int
-    mod_sub: int
-    create: int
-    version: int
-    lease: int
-    live: bool
-
-
-def unpack_current(raw: bytes) -> CurrentRecord:
-    if len(raw) < CURRENT_HEADER_BYTES:
-        raise SchemaError(f"current: {len(raw)} bytes are shorter than the header")
-    mod_main, mod_sub, create, version, lease = CURRENT_HEADER.unpack_from(raw)
-    record = CurrentRecord(mod_main, mod_sub, create, version, lease, len(raw) > CURRENT_HEADER_BYTES)
-    _check_current(record)
-    return record
-
-
-def _check_current(record: CurrentRecord) -> None:
-    mod_main, mod_sub, create, version, lease, live = record
-    if not (0 < mod_main <= _I64_MAX and 0 <= mod_sub <= _U32_MAX and -_I64_MAX - 1 <= lease <= _I64_MAX):
-        raise SchemaError(f"current: revision ({mod_main}, {mod_sub}) or lease {lease} is out of range")
-    if not live:
-        if create or version or lease:
-            raise SchemaError("current: a tombstone has neither create revision, version nor lease")
-    elif not (0 < create <= mod_main and 0 < version <= _I64_MAX):
-        raise SchemaError(f"current: create {create}, version {version} do not fit mod revision {mod_main}")
 
 
 # --- user keys ----------------------------------------------------------------------------------------------
@@ -270,7 +236,6 @@ def _check_current(record: CurrentRecord) -> None:
 
 KEY_CHUNK: Final = 480
 LONGER: Final = b"\x00"
-LONGER_KEY_BYTES: Final = KEY_CHUNK + len(LONGER)
 NODE_ID_BYTES: Final = 8
 
 SHORT_KEY_PREFIX_BYTES: Final = 464
@@ -293,18 +258,6 @@ def short_key(user_key: bytes) -> bytes:
 def is_truncated(short: bytes) -> bool:
     """Whether `short_key` truncated the key. The full user key is then stored elsewhere."""
     return len(short) == TRUNCATED_KEY_BYTES
-
-
-def unpack_node_key(raw: bytes) -> tuple[int, bytes, bool]:
-    """(node id, chunk, whether longer keys follow below it) of a key in `current_ext`."""
-    size = len(raw) - NODE_ID_BYTES
-    if not 0 < size <= LONGER_KEY_BYTES:
-        raise SchemaError(f"current_ext: a key of {len(raw)} bytes")
-    node_id = int.from_bytes(raw[:NODE_ID_BYTES], "big")
-    longer = size == LONGER_KEY_BYTES
-    if node_id == 0 or (longer and raw[-1:] != LONGER):
-        raise SchemaError("current_ext: neither a chunk nor a branch")
-    return node_id, raw[NODE_ID_BYTES : NODE_ID_BYTES + KEY_CHUNK], longer
 
 
 # --- leases, members, alarms --------------------------------------------------------------------------------

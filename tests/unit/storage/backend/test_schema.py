@@ -14,6 +14,7 @@ from raftkv.storage.backend.errors import SchemaError
 
 I64_MAX = (1 << 63) - 1
 U64_MAX = (1 << 64) - 1
+MAX_LMDB_KEY_BYTES = 511
 user_keys = st.one_of(
     st.binary(min_size=1, max_size=40),
     st.sampled_from([479, 480, 481, 495, 496, 497, 511, 512, 5000]).flatmap(
@@ -36,21 +37,11 @@ def test_revisions_sort_by_number(a: tuple[int, int], b: tuple[int, int]) -> Non
     assert (a < b) == (schema.pack_revision(*a) < schema.pack_revision(*b))
 
 
-@given(st.integers(1, I64_MAX), st.integers(0, 9), st.integers(1, I64_MAX), lease_ids | st.just(0))
-def test_current_round_trip(mod: int, sub: int, version: int, lease: int) -> None:
-    raw = schema.CURRENT_HEADER.pack(mod, sub, mod, version, lease) + schema.LIVE
-    assert schema.unpack_current(raw) == (mod, sub, mod, version, lease, True)
-
-
-def test_tombstone_is_recognized_by_its_length() -> None:
-    assert schema.unpack_current(schema.CURRENT_HEADER.pack(7, 1, 0, 0, 0)) == (7, 1, 0, 0, 0, False)
-
-
 @given(user_keys)
 def test_short_key_fits_and_is_truncated_only_when_long(key: bytes) -> None:
     short = schema.short_key(key)
     assert schema.is_truncated(short) == (len(key) > schema.KEY_CHUNK)
-    assert len(short) <= schema.MAX_TABLE_KEY_BYTES - schema.LEASE_ID.size
+    assert len(short) <= MAX_LMDB_KEY_BYTES - schema.LEASE_ID.size
     if not schema.is_truncated(short):
         assert short == key
 
@@ -63,15 +54,8 @@ def test_short_keys_of_different_keys_differ(a: bytes, b: bytes) -> None:
 @given(lease_ids, user_keys)
 def test_lease_key_round_trip(lease_id: int, key: bytes) -> None:
     raw, value = schema.pack_lease_key(lease_id, key)
-    assert len(raw) <= schema.MAX_TABLE_KEY_BYTES
+    assert len(raw) <= MAX_LMDB_KEY_BYTES
     assert schema.unpack_lease_key(raw, value) == (lease_id, key)
-
-
-@given(st.integers(1, U64_MAX), st.binary(min_size=1, max_size=480))
-def test_node_key_round_trip(node_id: int, chunk: bytes) -> None:
-    assert schema.unpack_node_key(schema.pack_u64(node_id) + chunk) == (node_id, chunk, False)
-    full = chunk.ljust(schema.KEY_CHUNK, b"\xff")
-    assert schema.unpack_node_key(schema.pack_u64(node_id) + full + schema.LONGER) == (node_id, full, True)
 
 
 @given(lease_ids, st.integers(1, I64_MAX), st.integers(0, 1 << 40), st.integers(0, U64_MAX), st.integers(1, 9))
@@ -100,16 +84,7 @@ INVALID: list[Callable[[], object]] = [
     lambda: schema.pack_consistent_index(5, 0),
     lambda: schema.unpack_consistent_index(b"\x00" * 15),
     lambda: schema.unpack_consistent_index(bytes(8) + b"\x00" * 7 + b"\x01"),
-    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(0, 0, 0, 0, 0)),
-    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(5, 0, 6, 1, 0) + schema.LIVE),  # created after its change
-    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(5, 0, 5, 0, 0) + schema.LIVE),  # without a version
-    lambda: schema.unpack_current(schema.CURRENT_HEADER.pack(5, 0, 5, 1, 0)),  # half a tombstone
-    lambda: schema.unpack_current(b"\x00" * 35),
-    lambda: schema.unpack_current(b"\x00" * 40),
     lambda: schema.short_key(b""),
-    lambda: schema.unpack_node_key(b"12345678"),
-    lambda: schema.unpack_node_key(b"12345678" + b"a" * 481),
-    lambda: schema.unpack_node_key(bytes(8) + b"a"),
     lambda: schema.pack_lease_id(0),
     lambda: schema.pack_lease_id(1 << 63),
     lambda: schema.unpack_lease_id(bytes(8)),
