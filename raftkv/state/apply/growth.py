@@ -159,8 +159,9 @@ class _Sum:
         if not delete.range_end:
             self.size_bytes += delete_bytes(1, len(delete.key))
             return
-        keys = self._store.max_keys(delete.key, delete.range_end)
-        pages = self._add_deletion(keys, *interval(delete.key, delete.range_end))
+        start, end = interval(delete.key, delete.range_end)
+        keys = self._store.blocks.max_keys(start, end)
+        pages = self._add_deletion(keys, start, end)
         # Reading the keys would take too long. A page holds at least half of the `delete_bytes` of its short keys.
         self.size_bytes += 2 * self._backend.page_size * min(keys, pages.current)
         chunks, txn = self._backend.tables.current_ext, self._backend.read()

@@ -267,7 +267,8 @@ class Handlers:
         key, range_end = request.key, request.range_end
         if range_end:
             scope.charge_interval(key, range_end, with_values=request.prev_kv and scope.responder.is_building)
-            self._reserve_deletion(scope.store.max_keys(key, range_end), *interval(key, range_end))
+            start, end = interval(key, range_end)
+            self._reserve_deletion(scope.store.blocks.max_keys(start, end), start, end)
 
     def _reserve_deletion(self, keys: int, first: bytes, last: bytes | None) -> None:
         if keys > 1:  # the reservation for the entry includes one, and most leases have no more

@@ -71,11 +71,10 @@ class PrefixQuota:
 class PrefixQuotas:
     """A fixed set of quotas: only their usage changes. Setting or removing a quota creates a new set."""
 
-    __slots__ = ("_enclosing", "_prefixes", "all", "limits_bytes")
+    __slots__ = ("_enclosing", "_prefixes", "all")
 
     def __init__(self, quotas: list[PrefixQuota]) -> None:
         self.all: Final = sorted(quotas, key=lambda each: each.prefix)
-        self.limits_bytes: Final = any(each.max_bytes for each in quotas)
         self._prefixes = [each.prefix for each in self.all]
         self._enclosing: list[list[PrefixQuota]] = []
         """For each quota: those whose prefixes contain it, outermost first, and then itself."""

@@ -54,9 +54,6 @@ class RangeResult(NamedTuple):
     """Fields 2 (kvs), 3 (more) and 4 (count) of RangeResponse, encoded."""
     total: int
     """The `count` field."""
-    returned: int
-    """Number of kvs in the body."""
-    more: bool
     revision: int
     """The current revision at the time of the read: header.revision."""
 
@@ -193,15 +190,15 @@ class RangeScan:
         return self.held_bytes + self.held_bytes * max(ahead, 0) // found
 
     def result(self) -> RangeResult:
-        found, more = self._cut()
+        more = self._cut()
         encoded_kvs = self._encoded_kvs if self._order is None else self._order.encoded_kvs()
         body = b"".join([*self._joined, *encoded_kvs, range_tail(more, self._count)])
-        return RangeResult(body, self._count, found, more, self._newest)
+        return RangeResult(body, self._count, self._newest)
 
     def chunks(self) -> Iterator[bytes]:
         """The body of `result` in chunks, for a result that is too large to be copied in one operation. Can be called
         once."""
-        _, more = self._cut()
+        more = self._cut()
         if self._order is None:
             joined = self._joined
             joined.reverse()  # each chunk is freed when it is yielded, which is cheap at the end of a list
@@ -221,14 +218,14 @@ class RangeScan:
                 yield b"".join(chunk)
         yield range_tail(more, self._count)
 
-    def _cut(self) -> tuple[int, bool]:
-        """Truncates the result to the limit. Returns (number of kvs, whether there are more)."""
-        limit, found = self.query.limit, self._found()
-        if not 0 < limit < found:
-            return found, False
+    def _cut(self) -> bool:
+        """Truncates the result to the limit. Returns whether there are more kvs."""
+        limit = self.query.limit
+        if not 0 < limit < self._found():
+            return False
         if self._order is None and self._encoded_kvs:
             del self._encoded_kvs[limit - self._joined_count :]
-        return limit, True
+        return True
 
     # --- fetching ---
 

@@ -93,10 +93,6 @@ class Store(StoreState):
         for name in _COUNTERS:
             setattr(self, name, getattr(self, name) + getattr(fork, name))
 
-    def max_keys(self, key: bytes, range_end: bytes) -> int:
-        """An upper bound for the number of live keys in an interval. Uses only the block counters."""
-        return self.blocks.max_keys(*interval(key, range_end))
-
     def count_bounds(self, key: bytes, range_end: bytes) -> tuple[int, int]:
         """Upper bounds for (live keys, all entries) in an interval. Entries include tombstones."""
         return self.blocks.count_bounds(*interval(key, range_end))
@@ -116,9 +112,9 @@ class Store(StoreState):
         if query.point and len(query.key) <= KEY_CHUNK:
             record = self.tables.current.get(txn, query.key)
             if record is None or len(record) == HEADER_BYTES:
-                return RangeResult(b"", 0, 0, False, self.current_revision)
+                return RangeResult(b"", 0, self.current_revision)
             encoded_kv = event_at(txn, self.tables, record[:REVISION_BYTES])
-            return RangeResult(encoded_kv + COUNT_OF_ONE, 1, 1, False, self.current_revision)
+            return RangeResult(encoded_kv + COUNT_OF_ONE, 1, self.current_revision)
         scan = RangeScan(self, txn, query, self.current_revision)
         for _ in scan.steps():
             pass

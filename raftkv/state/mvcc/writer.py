@@ -30,7 +30,7 @@ from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import RangeQuery, interval
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, states_of
-from raftkv.state.mvcc.scan import RangeResult, RangeScan
+from raftkv.state.mvcc.scan import RangeScan
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record, key_work, put_record
 from raftkv.storage.backend.checked_table import CheckedEvents, Editor
@@ -98,10 +98,8 @@ class Writer:
         "_tables",
         "_txn",
         "compressed",
-        "deletes",
         "events",
         "lease_moves",
-        "puts",
     )
 
     def __init__(self, state: StoreState, txn: WriteTxn, reserve: Callable[[int], None]) -> None:
@@ -132,8 +130,6 @@ class Writer:
         """(key, old lease, new lease) where these differ, in order of execution. The caller reads and clears it."""
         self.compressed: CompressedTail | None = None
         """A value of the current request that the proposer has already compressed."""
-        self.puts = 0
-        self.deletes = 0
 
     def begin(self) -> None:
         """Starts a request: the next change gets main revision current + 1, sub revision 0."""
@@ -184,7 +180,7 @@ class Writer:
         self._changes.append((key, encoded_kv, watched))
         if lease != old_lease:
             self.lease_moves.append((key, old_lease, lease))
-        self.puts += 1
+        self._state.puts += 1
         return prev
 
     def _find(self, key: bytes) -> bytes | None:
@@ -287,7 +283,7 @@ class Writer:
             self._tables.history.add_all(self._history, superseded)
             self._event_table.add_all(self._events, events, revisions)
             self._blocks.note_deleted(deleted, main)
-            self.deletes += len(deleted)
+            self._state.deletes += len(deleted)
         return revisions
 
     def _prev_before(self, key: bytes) -> bytes | None:
@@ -309,18 +305,9 @@ class Writer:
         records = walk_live(self._state, self._txn, start, end, self.revision)
         return states_of(self._txn, self._tables, records, with_value=with_value)
 
-    def range(self, query: RangeQuery) -> RangeResult:
-        """Runs `query`, with the changes of this request so far.
-
-        Raises CompactedError, FutureRevisionError. A query cannot name the revision of this request itself.
-        """
-        scan = self.scan(query)
-        for _ in scan.steps():
-            pass
-        return scan.result()
-
     def scan(self, query: RangeQuery) -> RangeScan:
-        """Runs `query` in steps. Nothing may be written before it is done."""
+        """Runs `query` in steps, with the changes of this request so far. Nothing may be written before it is done.
+        Raises CompactedError, and FutureRevisionError, also for the revision of this request itself."""
         self._state.ranges += 1
         return RangeScan(self._state, self._txn, query, self.revision)
 
@@ -330,7 +317,3 @@ class Writer:
             self._blocks.flush(self._txn)
         elif self._blocks.split_due:
             self._blocks.split_large(self._txn)
-        state = self._state
-        state.puts += self.puts
-        state.deletes += self.deletes
-        self.puts = self.deletes = 0

@@ -129,9 +129,9 @@ class Disk:
 
 
 def response(result: RangeResult) -> rpc_pb2.RangeResponse:
-    """The response as a client parses it, checked against the result's own counters."""
+    """The response as a client parses it, checked against the result's own count."""
     parsed = rpc_pb2.RangeResponse.FromString(result.body)
-    assert (parsed.count, len(parsed.kvs), parsed.more) == (result.total, result.returned, result.more)
+    assert parsed.count == result.total
     assert parsed.SerializeToString() == result.body
     return parsed
 

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.state.mvcc import Filters, RangeQuery, scan
 from raftkv.state.mvcc.list_counts import MAX_KEY_BYTES, MAX_LISTS, ListCounts
-from tests.unit.state.mvcc.support import response
+from tests.unit.state.mvcc.support import response, run
 from tests.unit.state.mvcc.test_scan import fill, steps
 
 OPTIONS = ({}, {"keys_only": True}, {"count_only": True}, {"filters": Filters(30, 0, 0, 0)}, {"sort_target": 3})
@@ -59,7 +59,7 @@ def test_a_count_inside_a_transaction_is_not_remembered(disk):
     with disk.batch() as writer:
         writer.begin()
         writer.put(b"k1", b"v")
-        assert response(writer.range(RangeQuery(b"k", b"l", limit=1))).count == 11
+        assert response(run(writer.scan(RangeQuery(b"k", b"l", limit=1)))).count == 11
         writer.put(b"k2", b"v")
         revision = writer.end()
     disk.put(b"other")

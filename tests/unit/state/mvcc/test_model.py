@@ -155,7 +155,7 @@ class StoreModel(RuleBasedStateMachine):
             if name == "range":
                 request = rpc_pb2.RangeRequest(key=key, range_end=arguments[0])
                 expected = model.range(request, newest)
-                assert response(writer.range(RangeQuery.from_request(request))) == expected
+                assert response(run(writer.scan(RangeQuery.from_request(request)))) == expected
             elif name == "delete":
                 removed = model.within(key, arguments[0], newest)
                 deleted = delete_range(writer, key, arguments[0])

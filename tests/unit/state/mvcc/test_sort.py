@@ -108,4 +108,4 @@ def test_small_limit_needs_little_memory(disk: Disk, monkeypatch: pytest.MonkeyP
             for _ in scan.steps():
                 assert scan.held_bytes < 20_000
                 assert scan.expected_bytes < 20_000
-            assert scan.result().returned == 1
+            assert len(response(scan.result()).kvs) == 1

@@ -9,7 +9,7 @@ from raftkv.state.mvcc import CompactedError, Filters, FutureRevisionError, KeyN
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VERSION
 from tests.support.store_writes import delete_range
-from tests.unit.state.mvcc.support import Disk, response
+from tests.unit.state.mvcc.support import Disk, response, run
 
 A_TO_Z = (b"a", b"z")
 
@@ -110,16 +110,16 @@ def test_txn41_and_txn51_a_request_reads_its_own_writes_at_its_own_revision(disk
     disk.put(b"a", b"old")
     with disk.batch() as writer:
         writer.begin()
-        before = writer.range(RangeQuery(*A_TO_Z))
+        before = run(writer.scan(RangeQuery(*A_TO_Z)))
         assert (before.revision, writer.revision) == (2, 2)
         writer.put(b"a", b"new")
         writer.put(b"b", b"new")
-        during = writer.range(RangeQuery(*A_TO_Z))
+        during = run(writer.scan(RangeQuery(*A_TO_Z)))
         assert (during.revision, writer.revision) == (3, 3)
         assert [kv.value for kv in response(during).kvs] == [b"new", b"new"]
-        in_the_past = writer.range(RangeQuery(*A_TO_Z, revision=2))
+        in_the_past = run(writer.scan(RangeQuery(*A_TO_Z, revision=2)))
         assert [kv.value for kv in response(in_the_past).kvs] == [b"old"]
-        assert response(writer.range(RangeQuery(*A_TO_Z, revision=2, count_only=True))).count == 1
+        assert response(run(writer.scan(RangeQuery(*A_TO_Z, revision=2, count_only=True)))).count == 1
         assert [state.key for state in writer.states(*A_TO_Z)] == [b"a", b"b"]
         assert writer.end() == 3
 
@@ -129,7 +129,7 @@ def test_txn44_uncommitted_revision_is_in_the_future(disk: Disk) -> None:
         writer.begin()
         writer.put(b"a", b"")
         with pytest.raises(FutureRevisionError):
-            writer.range(RangeQuery(b"a", revision=2))
+            run(writer.scan(RangeQuery(b"a", revision=2)))
         writer.end()
 
 
