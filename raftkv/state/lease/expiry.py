@@ -94,22 +94,16 @@ class ExpiryClock:
         """Ids of expired leases, oldest first. Each is reported again after REVOKE_RETRY_S until it is dropped."""
         self._start_inherited()
         due: list[int] = []
-        while len(due) < limit:
-            lease = self._due(now_s)
-            if lease is None:
-                break
-            self._deadlines.push(now_s + REVOKE_RETRY_S, lease)
-            due.append(lease.id)
-        return due
-
-    def next_check_s(self) -> float | None:
-        """When `expired` can next return something; None without leases."""
-        while (first := self._deadlines.first()) is not None:
+        while len(due) < limit and (first := self._deadlines.first()) is not None:
             time_s, lease = first
-            if lease.expires_at_s <= time_s:
-                return time_s
-            self._deadlines.push(lease.expires_at_s, lease)
-        return None
+            if lease.expires_at_s > time_s:  # it was renewed
+                self._deadlines.push(lease.expires_at_s, lease)
+            elif time_s > now_s:
+                break
+            else:
+                self._deadlines.push(now_s + REVOKE_RETRY_S, lease)
+                due.append(lease.id)
+        return due
 
     def _start(self, lease: Lease, deadline_s: float, stored_s: int) -> None:
         """Set the timers of a lease. `stored_s`: the time that the next leader would give it."""
@@ -118,12 +112,3 @@ class ExpiryClock:
             self._deadlines.push(deadline_s, lease)
         lease.expires_at_s = deadline_s
         self.checkpoints.plan(lease, stored_s)
-
-    def _due(self, now_s: float) -> Lease | None:
-        """The lease with the earliest entry, if that time has come."""
-        check_s = self.next_check_s()
-        if check_s is None or check_s > now_s:
-            return None
-        first = self._deadlines.first()
-        assert first is not None
-        return first[1]

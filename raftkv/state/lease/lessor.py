@@ -291,12 +291,6 @@ class Lessor:
             return []
         return self._started_clock(now_s).expired(min(now_s, handled_until_s), limit)
 
-    def next_deadline_s(self, now_s: float) -> float | None:
-        """When `expired` can next return something. None: not before a lease is granted or this member leads."""
-        if self._clock is None:
-            return None
-        return self._started_clock(now_s).next_check_s()
-
     def has_due_checkpoints(self, now_s: float) -> bool:
         return self._clock is not None and self._clock.checkpoints.has_due(now_s)
 

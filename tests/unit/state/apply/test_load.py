@@ -124,7 +124,6 @@ def test_leases_are_those_of_the_snapshot_without_deadlines(both: tuple[Machine,
     assert old.lessor.keys(old.backend.read(), 2) == [b"leased"]
     assert not old.lessor.is_primary
     assert old.lessor.expired(math.inf) == []
-    assert old.lessor.next_deadline_s(2000.0) is None
     with pytest.raises(NotPrimaryLessor):
         old.lessor.remaining_s(2, 2000.0)
     old.lessor.promote(2000.0, 1.0)

@@ -162,7 +162,6 @@ def test_only_the_leader_counts_time(disk: Disk, lessor: Lessor) -> None:
     """L-26, L-52."""
     lessor.grant(disk.txn, 7, 5)
     assert lessor.expired(1e9) == []
-    assert lessor.next_deadline_s(1e9) is None
     assert lessor.due_checkpoints(1e9, 1) == []
     with pytest.raises(NotPrimaryLessor):
         lessor.renew(7, 0.0)
@@ -175,7 +174,7 @@ def test_one_call_returns_a_limited_number_of_expired_leases(disk: Disk, lessor:
     lessor.promote(0.0, 1.0)
     for lease_id in range(1, 703):
         lessor.grant(disk.txn, lease_id, 5)
-    assert lessor.next_deadline_s(0.0) == 5.0
+    assert lessor.expired(0.0) == []
     assert lessor.expired(5.0) == list(range(1, 501))
     assert lessor.expired(5.0) == list(range(501, 703))
 
@@ -197,7 +196,6 @@ def test_lease_revoked_before_its_timer_started_never_expires(disk: Disk, lessor
     lessor.grant(disk.txn, 7, 5)
     revoke_lease(lessor, disk.txn, 7)
     assert lessor.expired(1.0) == lessor.expired(100.0) == []
-    assert lessor.next_deadline_s(100.0) is None
 
 
 def test_leases_are_listed_by_remaining_time_on_the_leader(disk: Disk, lessor: Lessor) -> None:
@@ -223,7 +221,7 @@ def test_renewal_does_not_change_the_heap(disk: Disk, lessor: Lessor, monkeypatc
     time comes."""
     lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 7, 10)
-    assert lessor.next_deadline_s(0.0) == 10.0
+    assert lessor.expired(0.0) == []
     pushes: list[float] = []
     monkeypatch.setattr(deadlines, "heappush", lambda heap, entry: pushes.append(entry[0]) or heap.append(entry))
     for tenth in range(100):

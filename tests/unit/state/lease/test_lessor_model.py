@@ -211,14 +211,6 @@ class LessorModel(RuleBasedStateMachine):
         for lease_id in found:
             self.reported[lease_id] = self.now
 
-    @rule()
-    def next_deadline(self) -> None:
-        found = self.lessor.next_deadline_s(self.now)
-        if self.primary:
-            self.start_fresh()
-        expected = min(self.due().values(), default=None) if self.primary else None
-        assert found == expected
-
     # --- what must hold -------------------------------------------------------------------------------------
 
     def keys_of(self, lease_id: int) -> list[bytes]:
