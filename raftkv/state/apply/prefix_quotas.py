@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator
-from operator import itemgetter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import quota_pb2, rpc_pb2
 from raftkv.state.apply.errors import QuotaExceeded, QuotaNotFound, TooManyQuotas
+from raftkv.state.auth.permissions import KeyRanges
 from raftkv.state.mvcc.live_walk import walk_live, walk_overhead
 from raftkv.state.mvcc.prefix_quotas import (
     MAX_QUOTAS,
@@ -27,7 +27,7 @@ from raftkv.state.mvcc.prefix_quotas import (
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.state.mvcc.userkeys import key_work
-from raftkv.state.mvcc.watch.range_index import prefix_end
+from raftkv.state.mvcc.watch.range_index import Interval, prefix_end
 
 if TYPE_CHECKING:
     from raftkv.state.apply.txn import Operation
@@ -38,9 +38,6 @@ if TYPE_CHECKING:
 
 STEP_WORK: int = 500
 """Work between two yields: a few milliseconds."""
-
-Interval: TypeAlias = tuple[bytes, bytes | None]
-"""[start, end); None means no upper bound."""
 
 
 class Tally:
@@ -61,13 +58,13 @@ class Tally:
         before: dict[bytes, int] = {}
         after: dict[bytes, int] = {}
         written: list[bytes] = []  # the keys of `after`, sorted
-        deletes: list[Interval] = []
+        deletes: list[tuple[bytes, bytes]] = []
         for each in operations:
             size_bytes = 0
             if isinstance(each, rpc_pb2.DeleteRangeRequest):
                 start, end = interval(each.key, each.range_end)
                 if end is None or start < end:
-                    deletes.append((start, end))
+                    deletes.append((each.key, each.range_end))
                     gone = slice(bisect_left(written, start), None if end is None else bisect_left(written, end))
                     for key in written[gone]:
                         del after[key]
@@ -82,15 +79,15 @@ class Tally:
                 continue
             if self._is_step_full(size_bytes):
                 yield
-        deleted = _merged(deletes)
+        deleted = KeyRanges(deletes)
         for key, size_bytes in before.items():
-            if not _contains(deleted, key):
+            if not deleted.cover(key, b""):
                 self._add(key, size_bytes, -1)
             self._add(key, after.get(key, 0), 1)
             if self._is_step_full(0):
                 yield
-        if deleted:
-            for start, end in _overlaps(deleted, self._quotas.outermost()):
+        if deletes:
+            for start, end in _overlaps(deleted.intervals(), self._quotas.outermost()):
                 yield from self.count_interval(start, end, -1)
 
     def count_deleted_keys(self, steps: Iterable[list[bytes]]) -> Steps[None]:
@@ -149,28 +146,6 @@ class Tally:
             return False
         self._step_work = 0
         return True
-
-
-def _merged(intervals: list[Interval]) -> list[Interval]:
-    """The same keys as sorted, disjoint intervals."""
-    merged: list[Interval] = []
-    for start, end in sorted(intervals, key=itemgetter(0)):
-        last_end = merged[-1][1] if merged else b""
-        if last_end is None:
-            break
-        if not merged or last_end < start:
-            merged.append((start, end))
-        elif end is None or last_end < end:
-            merged[-1] = merged[-1][0], end
-    return merged
-
-
-def _contains(merged: list[Interval], key: bytes) -> bool:
-    at = bisect_right(merged, key, key=itemgetter(0))
-    if not at:
-        return False
-    end = merged[at - 1][1]
-    return end is None or key < end
 
 
 def _overlaps(merged: list[Interval], prefixes: list[bytes]) -> Iterator[Interval]:
