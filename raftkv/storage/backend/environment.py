@@ -8,8 +8,8 @@ from __future__ import annotations
 import errno
 import logging
 import os
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -143,20 +143,16 @@ class OpenTables:
         self._env = env
         self._path = path
         self._on_corrupt = on_corrupt
-        try:
-            self._header = env.open_db(HEADER_TABLE, create=False)
-        except lmdb.NotFoundError as error:
-            found = "not a raftkv store (it has no meta table)"
-            raise CorruptionError(path, found, "check the data directory") from error
-        except lmdb.Error as error:
-            raise from_lmdb(error, path) from error
-        try:
+        with lmdb_errors(path):
+            try:
+                self._header = env.open_db(HEADER_TABLE, create=False)
+            except lmdb.NotFoundError as error:
+                found = "not a raftkv store (it has no meta table)"
+                raise CorruptionError(path, found, "check the data directory") from error
             if (version := self._read_header()[0]) != SCHEMA_VERSION:
                 raise OldFormatError(f"{path} has format {version}, and has not been converted")
             self.tables = Tables(*[self._open(name, earlier) for name in Tables._fields])  # type: ignore[arg-type]
             self.load_digests()
-        except lmdb.Error as error:
-            raise from_lmdb(error, path) from error
 
     def load_digests(self, txn: ReadTxn | None = None) -> None:
         """Takes the digests of `txn`, or else of the newest commit, at the start and after an abort."""
@@ -256,13 +252,10 @@ def make_data_file(directory: Path) -> None:
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         start_file(fd, path)
-        env = open_file(path, _NEW_STORE_BYTES, readonly=False)
-        try:
+        with closing(open_file(path, _NEW_STORE_BYTES, readonly=False)) as env:
             # LMDB reports an I/O error if only a part of a write fits.
             os.posix_fallocate(fd, 0, _NEW_STORE_BYTES)
             create_tables(env, path)
-        finally:
-            env.close()
         os.fsync(fd)
     finally:
         os.close(fd)
@@ -274,6 +267,15 @@ def consistent_index(txn: ReadTxn, meta: Table) -> tuple[int, int]:
         return unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
     except SchemaError as error:
         raise meta.corrupt(error) from error
+
+
+@contextmanager
+def lmdb_errors(path: Path) -> Iterator[None]:
+    """Raises `from_lmdb` in place of an error of LMDB."""
+    try:
+        yield
+    except lmdb.Error as error:
+        raise from_lmdb(error, path) from error
 
 
 def from_lmdb(error: lmdb.Error, path: Path) -> Exception:

@@ -26,7 +26,7 @@ import lmdb
 from raftkv.storage.backend.caching import drop_large_folios, prefetch
 from raftkv.storage.backend.durability.datadir import TMP_NAME
 from raftkv.storage.backend.durability.write_back import write_back
-from raftkv.storage.backend.environment import from_lmdb, open_db, open_file, start_file
+from raftkv.storage.backend.environment import lmdb_errors, open_db, open_file, start_file
 from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError
 from raftkv.storage.backend.files import if_disk_is_full, remove_large
 from raftkv.storage.backend.handles import ReadTxn
@@ -162,22 +162,18 @@ def copy_tables(source: str, round_json: str, target_fd: str) -> None:
 
 
 def _write_round(source: Path, work: _Round, target_fd: int, commit_bytes: int) -> Generator[None, None, None]:
-    source_fd = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    path = source.with_name(TMP_NAME)
+    with source.open("rb") as file, lmdb_errors(path):
         if work.old == EMPTY:
             os.ftruncate(target_fd, 0)
             # With another page size, the same values could take almost twice the space.
-            start_file(target_fd, source.with_name(TMP_NAME), work.page_size)
+            start_file(target_fd, path, work.page_size)
         # The copy cannot need many more pages than the store has. The map is only address space.
         map_size_bytes = 2 * work.size_bytes + 4 * COMMIT_BYTES
         target = Path(f"/proc/self/fd/{target_fd}")
         with closing(open_file(target, map_size_bytes, readonly=False, readahead=False)) as env:
-            pages, path = Pages(source_fd, work.page_size, source), source.with_name(TMP_NAME)
+            pages = Pages(file.fileno(), work.page_size, source)
             yield from _Copier(pages, work, env, target_fd, commit_bytes).steps(path)
-    except lmdb.Error as error:
-        raise from_lmdb(error, source.with_name(TMP_NAME)) from error
-    finally:
-        os.close(source_fd)
 
 
 class _Copier:

@@ -10,11 +10,9 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import lmdb
-
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.caching import fits_in_memory, prefetch
-from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
+from raftkv.storage.backend.environment import OpenTables, lmdb_errors, open_file
 from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
@@ -39,7 +37,7 @@ class LiveStore:
         # Readahead would leave large folios to the member. It is only for a store that cannot stay cached anyway.
         self._env = open_file(path, size_bytes + _GROWTH_BYTES, readahead=not fits_in_memory(size_bytes))
         run_to_end(prefetch(fd, size_bytes))
-        try:
+        with lmdb_errors(path):
             opened = OpenTables(self._env, path)
             self.tables = opened.tables
             self.txn, self.views = self._begin()
@@ -47,8 +45,6 @@ class LiveStore:
             length reads nothing."""
             self.txn_id = self.txn.id()
             opened.load_digests(self.txn)  # the member may have committed since the tables were opened
-        except lmdb.Error as error:
-            raise from_lmdb(error, path) from error
 
     def _begin(self) -> tuple[ReadTxn, ViewTxn]:
         for _ in range(_TRIES):

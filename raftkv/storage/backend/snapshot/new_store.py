@@ -12,9 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-import lmdb
-
-from raftkv.storage.backend.environment import NEW_PAGE_BYTES, create_tables, from_lmdb, open_file, start_file
+from raftkv.storage.backend.environment import NEW_PAGE_BYTES, create_tables, lmdb_errors, open_file, start_file
 from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.files import if_disk_is_full
 from raftkv.storage.backend.handles import WriteTxn
@@ -69,10 +67,8 @@ class NewStore:
 
     def append(self, table: Table, entries: Sequence[tuple[bytes, bytes]]) -> None:
         """Appends entries to the table. They must be in key order, and a few MiB at most."""
-        try:
+        with lmdb_errors(self.path):
             is_in_order = table.append(self.txn, entries)
-        except lmdb.Error as error:
-            raise from_lmdb(error, self.path) from error
         if not is_in_order:
             raise BackendError(f"{self.path}: the entries are not in key order")
         self.note(sum(map(len, chain.from_iterable(entries))) + _ENTRY_BYTES * len(entries))
@@ -85,10 +81,8 @@ class NewStore:
             self._begin()
 
     def _commit(self) -> None:
-        try:
+        with lmdb_errors(self.path):
             self._open.commit(self.txn)
-        except lmdb.Error as error:
-            raise from_lmdb(error, self.path) from error
 
     def finish(self) -> None:
         """Commits, truncates the reserved blocks, and syncs. Raises NoSpaceError, OSError; the caller must then call

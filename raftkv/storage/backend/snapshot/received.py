@@ -20,11 +20,10 @@ import logging
 import os
 import shutil
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
-
-import lmdb
 
 from raftkv.storage.backend.caching import drop_large_folios
 from raftkv.storage.backend.durability.datadir import (
@@ -34,14 +33,14 @@ from raftkv.storage.backend.durability.datadir import (
     received_files,
     stage_next,
 )
-from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
+from raftkv.storage.backend.environment import OpenTables, lmdb_errors, open_file
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
+from raftkv.storage.backend.files import if_disk_is_full
 from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
 from raftkv.storage.backend.schema import Meta, StoredLineage, pack_u64
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, StoreInfo
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.system.paths import is_directory, sync_directory
-from raftkv.system.remedies import FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 
@@ -120,12 +119,12 @@ class ReceivedSnapshot:
         make_directory(directory)
         shutil.rmtree(self._incoming.parent, ignore_errors=True)
         try:
-            self._incoming.parent.mkdir(mode=0o700)
-            self._fd = os.open(self._incoming, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-            os.posix_fallocate(self._fd, 0, size_bytes)
-        except OSError as error:
+            with self._writing():
+                self._incoming.parent.mkdir(mode=0o700)
+                self._fd = os.open(self._incoming, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+                os.posix_fallocate(self._fd, 0, size_bytes)
+        except (NoSpaceError, OSError):
             self.discard()
-            self._raise_if_full(error)
             raise
 
     @property
@@ -150,11 +149,8 @@ class ReceivedSnapshot:
             fd = self._fd
             self._writers += 1
         try:
-            self._write_all(fd, offset, data)
-        except OSError as error:
-            self._failure = error
-            self._raise_if_full(error)
-            raise
+            with self._writing():
+                self._write_all(fd, offset, data)
         finally:
             with self._changed:
                 self._writers -= 1
@@ -194,7 +190,7 @@ class ReceivedSnapshot:
         self._compare(expect)
         index, term = expect.consistent_index, expect.term
         path = self._directory / received_name(index, term)
-        try:
+        with self._writing():
             claim_store(self._incoming, expect.member_id)
             # Content and name must be durable before the WAL names the file: after a crash the file is used unchecked.
             os.fsync(self._fd)
@@ -204,10 +200,6 @@ class ReceivedSnapshot:
             os.rename(self._incoming, path)
             self.path = path
             sync_directory(self._directory)
-        except OSError as error:
-            self._failure = error
-            self._raise_if_full(error)
-            raise
         shutil.rmtree(self._incoming.parent, ignore_errors=True)
         self.consistent_index, self.term = index, term
         self.done = True
@@ -235,10 +227,15 @@ class ReceivedSnapshot:
         if differences:
             raise CorruptionError(self._incoming, "; ".join(differences), SEND_AGAIN)
 
-    def _raise_if_full(self, error: OSError) -> None:
-        if error.errno in FULL_ERRNOS:
-            full = f"{self._directory}: not enough disk space for a snapshot of {self.size_bytes} bytes; free up space"
-            raise NoSpaceError(full) from error
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        full = f"{self._directory}: not enough disk space for a snapshot of {self.size_bytes} bytes; free up space"
+        with if_disk_is_full(full):
+            try:
+                yield
+            except OSError as error:
+                self._failure = error
+                raise
 
     def discard(self) -> None:
         """Deletes the snapshot. Call it in a worker thread, because freeing many blocks takes time. Waits for writers.
@@ -267,16 +264,11 @@ def claim_store(path: Path, member_id: int) -> None:
     with path.open("r+b") as file:
         # LMDB reports an I/O error if only a part of a write fits.
         os.posix_fallocate(file.fileno(), size_bytes, _CLAIM_BYTES)
-    env = open_file(path, size_bytes + _CLAIM_BYTES, readonly=False, readahead=False)
-    try:
+    with lmdb_errors(path), closing(open_file(path, size_bytes + _CLAIM_BYTES, readonly=False, readahead=False)) as env:
         opened, txn = OpenTables(env, path), env.begin(write=True)
         opened.tables.meta.put(txn, Meta.MEMBER_ID, pack_u64(member_id))
         opened.tables.meta.put(txn, Meta.LOG_CREATED, b"\x01")
         opened.commit(txn)
-    except lmdb.Error as error:
-        raise from_lmdb(error, path) from error
-    finally:
-        env.close()
 
 
 def received_name(index: int, term: int) -> str:

@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 import google_crc32c
-import lmdb
 
-from raftkv.storage.backend.environment import OpenTables, consistent_index, from_lmdb, open_file
+from raftkv.storage.backend.environment import OpenTables, consistent_index, lmdb_errors, open_file
 from raftkv.storage.backend.errors import REBUILD, CorruptionError, SchemaError
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.integrity.check import Checked, Progress, check_file
@@ -49,11 +48,9 @@ class SavedStore:
         self._size_bytes = open_snapshot(path).size_bytes
         self._env = open_file(path, self._size_bytes, readahead=readahead)
         try:
-            self.tables = self._open_tables()
-            self.txn = self._env.begin()
-        except lmdb.Error as error:
-            self._env.close()
-            raise from_lmdb(error, path) from error
+            with lmdb_errors(path):
+                self.tables = self._open_tables()
+                self.txn = self._env.begin()
         except BaseException:
             self._env.close()
             raise
@@ -92,13 +89,11 @@ class SavedStore:
         """
         crc = 0
         extend = google_crc32c.extend
-        try:
+        with lmdb_errors(self._path):
             for table in sorted(filter(None, self.tables), key=lambda each: each.name):
                 crc = extend(crc, table.name.encode("ascii"))
                 for key, value in table.items(self.txn):
                     crc = extend(extend(crc, key), value)
-        except lmdb.Error as error:
-            raise from_lmdb(error, self._path) from error
         return int(crc)
 
 
