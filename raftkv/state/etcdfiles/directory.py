@@ -10,8 +10,8 @@ The directory is only read, and locked meanwhile in the same way as etcd locks i
 from __future__ import annotations
 
 import fcntl
-import os
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, Self
 
@@ -35,7 +35,7 @@ _V2_KEY_IN_SNAPSHOT: Final = b'"Path":"/1/'
 class EtcdDirectory:
     """Close it, or use it in a `with`."""
 
-    __slots__ = ("_lock", "applied", "committed", "database", "log")
+    __slots__ = ("_opened", "applied", "committed", "database", "log")
 
     def __init__(self, data_dir: Path, wal_dir: Path | None = None) -> None:
         """`wal_dir`: the directory of the WAL, if it is not in `data_dir`. Reads the WAL.
@@ -46,12 +46,8 @@ class EtcdDirectory:
         wal_dir = wal_dir or data_dir / LOG
         _check(data_dir, path, wal_dir)
         with ExitStack() as opened:
-            self._lock = lock_database(
-                path,
-                f"{data_dir}: a running etcd uses this directory; stop it first, or take a snapshot of it: "
-                "raftkv snapshot save",
-            )
-            opened.callback(os.close, self._lock)
+            hint = "stop it first, or take a snapshot of it: raftkv snapshot save"
+            opened.enter_context(locked_database(path, f"{data_dir}: a running etcd uses this directory; {hint}"))
             self.database = EtcdDatabase(path)
             opened.callback(lambda: self.database.close())  # perhaps another one by then
             self.applied = self.database.position()[0]
@@ -64,7 +60,7 @@ class EtcdDirectory:
                 self._reject_v2_only(path.parent)
             except DecodeError as error:
                 raise CorruptionError(wal_dir, f"a WAL entry cannot be read: {error}", USE_SNAPSHOT) from error
-            opened.pop_all()
+            self._opened = opened.pop_all()
 
     def __enter__(self) -> Self:
         return self
@@ -73,8 +69,7 @@ class EtcdDirectory:
         self.close()
 
     def close(self) -> None:
-        self.database.close()
-        os.close(self._lock)
+        self._opened.close()
 
     def _use_received(self, path: Path) -> None:
         """If the WAL continues after a snapshot that the database does not have yet, its file is the database."""
@@ -157,16 +152,14 @@ def _check(data_dir: Path, path: Path, wal_dir: Path) -> None:
         )
 
 
-def lock_database(path: Path, in_use: str) -> int:
-    """The descriptor that holds the lock. etcd has an exclusive one while it runs.
+@contextmanager
+def locked_database(path: Path, in_use: str) -> Iterator[None]:
+    """Holds a shared lock. etcd has an exclusive one while it runs.
 
     Raises LockedError with the text `in_use` if a running etcd uses the database, OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BaseException as failure:
-        os.close(fd)
-        if isinstance(failure, BlockingIOError):
+    with path.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
             raise LockedError(in_use) from None
-        raise
-    return fd
+        yield

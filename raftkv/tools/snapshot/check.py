@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -78,19 +77,17 @@ def _finding(part: str, examine: Callable[[], tuple[Status, str]]) -> Finding:
 def kept_stopped(member_dir: Path) -> Iterator[None]:
     """Keeps the member from starting. Unlike its own lock, this works on a read-only volume."""
     try:
-        fd = os.open(member_dir / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
+        file = (member_dir / LOCK_NAME).open("rb")
     except FileNotFoundError:
         yield
         return
-    try:
+    with file:
         try:
-            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             hint = "Stop it first. A running member verifies its store by itself: see raftkv status"
             raise StartError(f"a member is using {member_dir.parent}", hint) from None
         yield
-    finally:
-        os.close(fd)
 
 
 def _wal(directory: Path) -> tuple[Status, str]:

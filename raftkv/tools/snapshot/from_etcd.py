@@ -21,7 +21,7 @@ from raftkv.state.auth import AuthStore
 from raftkv.state.etcdfiles.bbolt.reader import is_bbolt
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.database import EtcdDatabase
-from raftkv.state.etcdfiles.directory import EtcdDirectory, lock_database
+from raftkv.state.etcdfiles.directory import EtcdDirectory, locked_database
 from raftkv.state.etcdfiles.recognition import DATABASE, is_etcd_directory
 from raftkv.state.lease import Lessor
 from raftkv.state.mvcc import Store
@@ -98,8 +98,8 @@ def open_etcd_source(path: Path, wal_dir: Path | None, *, skip_hash_check: bool)
 def open_database(path: Path) -> EtcdDatabase:
     """Raises CorruptionError, LockedError if a running etcd uses it, OSError."""
     in_use = f"{path}: a running etcd is using this file; take a snapshot of it instead: raftkv snapshot save"
-    os.close(lock_database(path, in_use))
-    return EtcdDatabase(path)
+    with locked_database(path, in_use):
+        return EtcdDatabase(path)
 
 
 def verify_database(path: Path, progress: Progress | None) -> bool:

@@ -36,7 +36,7 @@ from raftkv.storage.backend.durability.checkpoint_file import (
 )
 from raftkv.storage.backend.errors import REBUILD, CorruptionError, LockedError
 from raftkv.storage.backend.files import write_all
-from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
+from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, read_metas
 from raftkv.system.page_cache import drop_page_cache
 from raftkv.system.paths import exists, sync_directory
 
@@ -109,20 +109,21 @@ def finish_swap(directory: Path, consistent: tuple[int, int]) -> bool:
     """
     staged = directory / NEXT_NAME
     try:
-        fd = os.open(staged, os.O_RDONLY | os.O_CLOEXEC)
+        metas = _metas_of(staged)
     except FileNotFoundError:
         return False
-    try:
-        disable_readahead(fd)
-        metas = read_metas(fd, staged)
-    finally:
-        os.close(fd)
     # The checkpoint first. With the new file and the old checkpoint, the next start would write the old file's meta
     # pages into the new file. In this order the staged file still exists after a crash, and this function runs again.
     write_checkpoint(directory, CheckpointRecord(metas, *consistent, clean=True))
     os.rename(staged, directory / DATA_NAME)
     sync_directory(directory)
     return True
+
+
+def _metas_of(path: Path) -> MetaPages:
+    with path.open("rb") as file:
+        disable_readahead(file.fileno())
+        return read_metas(file.fileno(), path)
 
 
 def load_checkpoint(directory: Path) -> CheckpointRecord | None:
@@ -169,13 +170,7 @@ def check_data_file(directory: Path, record: CheckpointRecord) -> None:
     """Raises CorruptionError unless data.mdb is at the snapshot of this checkpoint. Meta pages have no checksum of
     their own, so the saved ones replace any that differ."""
     path = directory / DATA_NAME
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        disable_readahead(fd)
-        metas = read_metas(fd, path)
-        size_bytes = os.fstat(fd).st_size
-    finally:
-        os.close(fd)
+    metas, size_bytes = _metas_of(path), path.stat().st_size
     if size_bytes < metas.size_bytes:
         raise CorruptionError(path, f"truncated to {size_bytes} bytes; {metas.size_bytes} are in use", REBUILD)
     saved = record.metas.newest.txn_id

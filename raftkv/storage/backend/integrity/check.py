@@ -84,11 +84,8 @@ def check_file(
     path: Path, progress: Progress | None = None, metas: MetaPages | None = None, only: Collection[str] = Tables._fields
 ) -> Checked:
     """Verifies a file that is not in use, by default its newest commit. Raises CorruptionError and OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        return check_store(fd, metas or read_metas(fd, path), path, progress, only)
-    finally:
-        os.close(fd)
+    with path.open("rb") as file:
+        return check_store(file.fileno(), metas or read_metas(file.fileno(), path), path, progress, only)
 
 
 def check_directory(

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -40,11 +41,8 @@ def last_applied(directory: Path) -> int:
     """
     if exists(directory / NEXT_NAME):
         return 0
-    try:
-        fd = os.open(directory / DATA_NAME, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return 0
-    try:
+    with suppress(OSError, BackendError), (directory / DATA_NAME).open("rb") as file:
+        fd = file.fileno()
         metas = read_metas(fd, directory / DATA_NAME)
         record = read_checkpoint(directory / CHECKPOINT_NAME)
         saved, owner = 0, _NO_IDS
@@ -52,10 +50,7 @@ def last_applied(directory: Path) -> int:
             saved, owner = record.metas.newest.txn_id, _owner(fd, record.metas)
         later = [each for each in _commits(metas) if each.newest.txn_id > saved and _owner(fd, each) == owner]
         return max((_index_of(fd, each) for each in later), default=0)
-    except (OSError, BackendError):
-        return 0
-    finally:
-        os.close(fd)
+    return 0
 
 
 def forget_commits(directory: Path) -> None:
