@@ -23,31 +23,27 @@ empty value: those stay until a client disarms them."""
 
 
 class Alarms:
-    __slots__ = ("_active", "_by_member", "_tables")
+    __slots__ = ("_active", "_tables")
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
-        self._active: list[tuple[int, int]] = []
-        """(member id, alarm type), sorted."""
-        self._by_member: set[tuple[int, int]] = set()
-        """Alarms raised by a member rather than a client. No entry's result depends on this."""
+        self._active: dict[tuple[int, int], bool] = {}
+        """(member id, alarm type) -> whether a member has raised it. No entry's result depends on that."""
 
     def load(self, txn: ReadTxn) -> None:
-        stored = [(unpack_alarm(key), origin) for key, origin in self._tables.alarms.items(txn)]
-        self._active = [alarm for alarm, _ in stored]
-        self._by_member = {alarm for alarm, origin in stored if origin == _BY_MEMBER}
+        self._active = {unpack_alarm(key): origin == _BY_MEMBER for key, origin in self._tables.alarms.items(txn)}
 
     @property
     def any_active(self) -> bool:
         return bool(self._active)
 
     def active(self, alarm_type: int = NONE) -> list[tuple[int, int]]:
-        """(member id, alarm type) of all active alarms, or of those of one type."""
-        return [each for each in self._active if alarm_type in (NONE, each[1])]
+        """(member id, alarm type) of all active alarms, or of those of one type, sorted."""
+        return [each for each in sorted(self._active) if alarm_type in (NONE, each[1])]
 
     def raised_by_member(self, member_id: int, alarm_type: int) -> bool:
         """The alarm is active, and a member has raised it, not a client."""
-        return (member_id, alarm_type) in self._by_member
+        return self._active.get((member_id, alarm_type), False)
 
     def activate(
         self, txn: WriteTxn, member_id: int, alarm_type: int, *, by_client: bool = False
@@ -58,9 +54,7 @@ class Alarms:
         alarm = (member_id, alarm_type)
         if alarm not in self._active:
             self._tables.alarms.put(txn, pack_alarm(*alarm), b"" if by_client else _BY_MEMBER)
-            self._active = sorted([*self._active, alarm])
-            if not by_client:
-                self._by_member.add(alarm)
+            self._active[alarm] = not by_client
         return [alarm]
 
     def deactivate(self, txn: WriteTxn, member_id: int, alarm_type: int) -> list[tuple[int, int]]:
@@ -69,6 +63,5 @@ class Alarms:
         if alarm not in self._active:
             return []
         self._tables.alarms.delete(txn, pack_alarm(*alarm))
-        self._active = [each for each in self._active if each != alarm]
-        self._by_member.discard(alarm)
+        del self._active[alarm]
         return [alarm]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -24,9 +24,7 @@ from raftkv.storage.backend.snapshot.new_store import NewStore
 if TYPE_CHECKING:
     from raftkv.state.etcdfiles.database import EtcdDatabase
     from raftkv.state.mvcc.loader import HistoryItem
-
-Progress = Callable[[int, int], None]
-"""progress(bytes done, total bytes)"""
+    from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
 _MIN_TTL_S: Final = 2
 """etcd raises shorter TTLs when it starts, if it has the default election timeout."""

@@ -167,10 +167,7 @@ def put_head_bytes(event: bytes, value: bytes, lease: int) -> int:
 
 def key_value(event: bytes) -> bytes:
     """The serialized KeyValue in the event of a put: the encoded KeyValue without its tag and length."""
-    at = 1
-    while event[at] & 0x80:
-        at += 1
-    return event[at + 1 :]
+    return event[_skip_varint(event, 1) :]
 
 
 def stored_put_bytes(padded: bytes) -> int:
