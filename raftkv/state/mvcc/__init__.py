@@ -23,7 +23,7 @@ from raftkv.state.mvcc.pages import RangePages
 from raftkv.state.mvcc.query import Filters, RangeQuery
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.store import Store
-from raftkv.state.mvcc.writer import Change, LeaseMove, Writer
+from raftkv.state.mvcc.writer import Change, Writer
 
 __all__ = [
     "Change",
@@ -33,7 +33,6 @@ __all__ = [
     "HashResult",
     "KeyNotFoundError",
     "KeyState",
-    "LeaseMove",
     "LongWriter",
     "MvccError",
     "RangePages",

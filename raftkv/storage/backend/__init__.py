@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.durability.datadir import install
-from raftkv.storage.backend.durability.recovery import Recovered
 from raftkv.storage.backend.durability.store_checkpoint import Checkpoint
 from raftkv.storage.backend.errors import (
     BackendError,
@@ -31,7 +30,7 @@ from raftkv.storage.backend.errors import (
 )
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.integrity.last_commit import forget_commits, last_applied
-from raftkv.storage.backend.pins import MAX_PINS, ReadPin
+from raftkv.storage.backend.pins import ReadPin
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.storage.backend.snapshot.reader import SnapshotReader
@@ -39,7 +38,6 @@ from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot,
 from raftkv.storage.backend.table import Table
 
 __all__ = [
-    "MAX_PINS",
     "SCHEMA_VERSION",
     "Backend",
     "BackendError",
@@ -55,7 +53,6 @@ __all__ = [
     "ReadPin",
     "ReadTxn",
     "ReceivedSnapshot",
-    "Recovered",
     "SchemaError",
     "SnapshotReader",
     "Table",
