@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -50,11 +50,10 @@ from raftkv.storage.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, is_directory, sync_directory
 from raftkv.system.unnamed_file import NAMED_PREFIX
-from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_etcd_source
+from raftkv.tools.snapshot.from_etcd import EtcdSource, is_of_etcd, open_etcd_source
 from raftkv.tools.snapshot.ownership import give_to_owner_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
     from raftkv.config.model import Config
@@ -109,30 +108,34 @@ def restore(
     Raises StartError, CorruptionError, NoSpaceError, WalError, OSError; nothing is left behind then.
     """
     check_new(config)
-    if not is_of_etcd(path):
-        saved = _open_saved(path, skip_hash_check)
+    with _open_source(path, etcd_wal_dir, skip_hash_check) as source:
+        directory = _Directory(config)
+        try:
+            directory.claim()
+            initial, store_dir = static_initial_cluster(config), directory.store_dir
+            if isinstance(source, EtcdSource):
+                same_cluster, replayed = False, source.fill(store_dir, initial.member_id, progress)
+            else:
+                info = copy_store(source, store_dir, initial.member_id, verify=not skip_hash_check, progress=progress)
+                same_cluster, replayed = info.cluster_id == initial.cluster_id, 0
+            ids = Ids.new(initial)
+            revision, compacted = own_store(store_dir, initial, ids.data_id, bump)
+            directory.make_wal_dir()
+            # From now on the member exists.
+            Wal.create(config.wal_dir, ids.encode(), base=GENESIS, unsafe_no_fsync=config.unsafe_no_fsync).close()
+            directory.give_to_owner()
+        except BaseException:
+            directory.roll_back()
+            raise
+        directory.release()
+    return Restored(initial.member_id, initial.cluster_id, initial.members, revision, compacted, same_cluster, replayed)
 
-        def fill(store_dir: Path, initial: InitialCluster) -> Filled:
-            info = copy_store(saved, store_dir, initial.member_id, verify=not skip_hash_check, progress=progress)
-            return Filled(same_cluster=info.cluster_id == initial.cluster_id)
 
-        return create_member(config, fill, bump)
-    with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check) as source:
-
-        def fill_from_etcd(store_dir: Path, initial: InitialCluster) -> Filled:
-            return Filled(replayed=source.fill(store_dir, initial.member_id, progress))
-
-        return create_member(config, fill_from_etcd, bump)
-
-
-class Filled(NamedTuple):
-    """What the store was filled from."""
-
-    same_cluster: bool = False
-    replayed: int = 0
-
-
-def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
+def _open_source(
+    path: Path, etcd_wal_dir: Path | None, skip_hash_check: bool
+) -> AbstractContextManager[EtcdSource | SnapshotFile]:
+    if is_of_etcd(path):
+        return open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check)
     if is_directory(path):
         raise StartError(
             f"{path} is a directory, but not an etcd data directory",
@@ -144,27 +147,7 @@ def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
             f"{path} has no trailing checksum, so `snapshot save` did not write it, or it is incomplete",
             "If it is a copy of the data file of a stopped member, add --skip-hash-check",
         )
-    return saved
-
-
-def create_member(config: Config, fill: Callable[[Path, InitialCluster], Filled], bump: int | None) -> Restored:
-    """Like `restore`, for any source of data: `fill` replaces the empty store in a directory."""
-    directory = _Directory(config)
-    try:
-        directory.claim()
-        initial = static_initial_cluster(config)
-        filled = fill(directory.store_dir, initial)
-        ids = Ids.new(initial)
-        revision, compacted = own_store(directory.store_dir, initial, ids.data_id, bump)
-        directory.make_wal_dir()
-        # From now on the member exists.
-        Wal.create(config.wal_dir, ids.encode(), base=GENESIS, unsafe_no_fsync=config.unsafe_no_fsync).close()
-        directory.give_to_owner()
-    except BaseException:
-        directory.roll_back()
-        raise
-    directory.release()
-    return Restored(initial.member_id, initial.cluster_id, initial.members, revision, compacted, *filled)
+    return nullcontext(saved)
 
 
 def check_new(config: Config) -> None:
