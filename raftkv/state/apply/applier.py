@@ -27,7 +27,7 @@ from raftkv.state.apply.lineage import Lineage
 from raftkv.state.apply.member_change import change_members, decode_member_change, leave_joint
 from raftkv.state.apply.responder import UNLIMITED, Responder
 from raftkv.state.apply.results import Applied, Response, Result
-from raftkv.state.apply.state_hash import NO_EVENTS, EventSum, RecentHashes, mix, sum_of
+from raftkv.state.apply.state_hash import NO_EVENTS, RecentHashes, mix, sum_of
 from raftkv.state.apply.versions import Versions
 from raftkv.state.apply.work import OverBudget, WorkBudget
 from raftkv.state.auth import AuthError
@@ -212,13 +212,13 @@ class Applier:
 
         The first step only hides further changes from readers, and tells the backend if they see a part of the entry.
         """
-        entry, backend, events = begun.entry, self._backend, EventSum(events_crc)
+        entry, backend = begun.entry, self._backend
         txn = backend.hold(partially_applied=bool(results))
         yield
         try:
             backend.reserve_batch(*batch_growth((entry,)))
             fork = self._store.fork()
-            writer = LongWriter(fork, txn, self._reserve, events.add)
+            writer = LongWriter(fork, txn, self._reserve, events_crc)
             scope = Scope(entry, batch.format, fork, txn, writer, begun.responder, WorkBudget(None))
             yield from self._apply_requests(scope, batch, results)
             writer.finish()
@@ -227,7 +227,9 @@ class Applier:
         except Exception as failure:
             backend.poison(failure)
             raise
-        return LongApplied(self._end_batch(entry, batch, results, events.crc), fork.current_revision, writer.spans)
+        return LongApplied(
+            self._end_batch(entry, batch, results, writer.events_crc), fork.current_revision, writer.spans
+        )
 
     def _apply_conf_change(self, entry: Entry, txn: WriteTxn) -> Applied:
         """Change the list of members and Raft's configuration together, or reject both. Alarms do not prevent it, and

@@ -61,20 +61,6 @@ def sum_of(events: Sequence[RevisionEvents]) -> int:
     return crc
 
 
-class EventSum:
-    """Computes `sum_of` incrementally, for entries with too many events to keep."""
-
-    __slots__ = ("crc",)
-
-    def __init__(self, crc: int) -> None:
-        """crc: the checksum of earlier events."""
-        self.crc = crc
-
-    def add(self, events: bytes) -> None:
-        """events: the next events, joined."""
-        self.crc = extend(self.crc, events)
-
-
 def mix(
     previous: int,
     index: int,

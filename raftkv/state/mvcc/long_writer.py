@@ -1,7 +1,7 @@
 """The writer for one entry with very many changes. It does not keep them in memory.
 
-Changes are consumed immediately: their bytes go to a callback, which hashes them, and their keys are summarised as a
-few intervals. Watchers read the events from the store.
+Changes are consumed immediately: their bytes are added to a checksum, and their keys are summarised as a few intervals.
+Watchers read the events from the store.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.writer import Writer
+from raftkv.storage.backend.checksums import crc
 from raftkv.storage.backend.handles import WriteTxn
 
 MAX_SPANS: Final = 64
@@ -22,14 +23,12 @@ Span: TypeAlias = tuple[bytes, bytes]
 class LongWriter(Writer):
     """`events` stays empty. `spans`: intervals that contain all changed keys, and perhaps others."""
 
-    __slots__ = ("_on_events", "spans")
+    __slots__ = ("events_crc", "spans")
 
-    def __init__(
-        self, state: StoreState, txn: WriteTxn, reserve: Callable[[int], None], on_events: Callable[[bytes], None]
-    ) -> None:
-        """`on_events` gets the bytes of all events in order, a few at a time."""
+    def __init__(self, state: StoreState, txn: WriteTxn, reserve: Callable[[int], None], events_crc: int) -> None:
         super().__init__(state, txn, reserve)
-        self._on_events = on_events
+        self.events_crc = events_crc
+        """The CRC-32C of all events of the entry so far, as `apply.state_hash.sum_of` computes it."""
         self.spans: list[Span] = []
 
     def end(self) -> int:
@@ -48,10 +47,10 @@ class LongWriter(Writer):
         return revisions
 
     def _emit_changes(self) -> None:
-        """Pass on the buffered changes and drop them. Their keys are ascending."""
+        """Consume the buffered changes. Their keys are ascending."""
         changes = self._changes
         if changes:
-            self._on_events(b"".join([change[1] for change in changes]))
+            self.events_crc = crc(self.events_crc, b"".join([change[1] for change in changes]))
             self._note(changes[0][0], changes[-1][0])
             changes.clear()
 
