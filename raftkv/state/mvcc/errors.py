@@ -21,8 +21,6 @@ class CompactedError(MvccError):
 
     def __init__(self, revision: int, compacted: int) -> None:
         super().__init__(f"revision {revision} is compacted, {compacted} is the oldest that can be read")
-        self.revision = revision
-        self.compacted = compacted
 
 
 class FutureRevisionError(MvccError):
@@ -30,8 +28,6 @@ class FutureRevisionError(MvccError):
 
     def __init__(self, revision: int, current: int) -> None:
         super().__init__(f"revision {revision} is in the future, {current} is the newest")
-        self.revision = revision
-        self.current = current
 
 
 class KeyNotFoundError(MvccError):

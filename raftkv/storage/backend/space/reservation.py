@@ -270,10 +270,6 @@ class SpaceTracker:
             return True
         return self._growth(0, 0) >= MAX_OPEN_PAGES * self._page_size
 
-    @property
-    def reserved_bytes(self) -> int:
-        return self._reservation.reserved_bytes
-
     def _changed_bytes(self, pages: int) -> int:
         copies_bytes = (self._open_pages + pages) * self._page_size - self._overcounted_bytes
         assert copies_bytes >= 0, "a measurement only lowers what its own transaction has declared"

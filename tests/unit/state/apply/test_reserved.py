@@ -24,10 +24,10 @@ def test_writes_stay_within_the_reserved_space(machine: Machine, key_bytes: int)
     for at in range(0, len(keys), 500):
         apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
     machine.backend.commit()
-    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
+    assert machine.backend.size_bytes <= machine.backend._reservation.reserved_bytes
     apply(machine, delete(b"0", b"\x00"))
     machine.backend.commit()
-    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
+    assert machine.backend.size_bytes <= machine.backend._reservation.reserved_bytes
 
 
 @pytest.mark.slow
@@ -41,7 +41,7 @@ def test_keys_stay_within_the_reserved_space(machine: Machine, key_bytes: int, l
         keys = [random.randbytes(key_bytes) for _ in range(300_000 // key_bytes)]
         apply(machine, *(put(key, b"", lease=lease) for key in keys))
     machine.backend.commit()
-    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
+    assert machine.backend.size_bytes <= machine.backend._reservation.reserved_bytes
 
 
 KEEP = rpc_pb2.PutRequest(key=b"k", ignore_value=True)
@@ -58,7 +58,7 @@ def test_space_is_reserved_for_a_value_that_a_put_keeps(machine: Machine, reques
     for _ in range(4):
         apply(machine, request_)
     machine.backend.commit()
-    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
+    assert machine.backend.size_bytes <= machine.backend._reservation.reserved_bytes
 
 
 @pytest.mark.slow

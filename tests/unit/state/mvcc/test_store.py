@@ -46,10 +46,10 @@ def test_rng04_readable_revisions(disk: Disk) -> None:
     assert disk.keys(*A_TO_Z, revision=-5) == [b"a", b"b", b"c"]
     with pytest.raises(CompactedError) as compacted:
         disk.range(*A_TO_Z, revision=2)
-    assert compacted.value.compacted == 3
+    assert "3 is the oldest" in str(compacted.value)
     with pytest.raises(FutureRevisionError) as future:
         disk.range(*A_TO_Z, revision=5)
-    assert future.value.current == 4
+    assert "4 is the newest" in str(future.value)
 
 
 def test_rng07_and_rng08_count(disk: Disk) -> None:

@@ -257,7 +257,7 @@ def test_larger_snapshot_from_a_peer_with_another_map_size(
     free_bytes = backend.size_bytes - backend.in_use_bytes
     assert free_bytes == pytest.approx(source.size_bytes - source.in_use_bytes, abs=10 * 4096)
     blocks_bytes = os.stat(tmp_path / "ours" / "data.mdb").st_blocks * 512
-    assert backend.size_bytes + (64 << 10) <= backend._space.reserved_bytes <= blocks_bytes
+    assert backend.size_bytes + (64 << 10) <= backend._reservation.reserved_bytes <= blocks_bytes
     backend.reserve_batch(1 << 20, 100)
     assert os.stat(tmp_path / "ours" / "data.mdb").st_blocks * 512 >= backend.size_bytes + (1 << 20)
     fill(backend, AFTER | {b"large": bytes(1 << 20)})

@@ -332,7 +332,7 @@ def test_no_space_is_rejected_and_changes_nothing(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backend = stores.open(tmp_path)
-    reserved = backend._space.reserved_bytes
+    reserved = backend._reservation.reserved_bytes
 
     def full(_fd: int, _offset: int, _size: int) -> None:
         raise OSError(errno.ENOSPC, "full")
@@ -342,7 +342,7 @@ def test_no_space_is_rejected_and_changes_nothing(
         backend.reserve(reserved)
     backend.reserve(0)
     fill(backend, {b"still": b"works"})
-    assert backend._space.reserved_bytes == reserved
+    assert backend._reservation.reserved_bytes == reserved
     monkeypatch.undo()
     backend.reserve(reserved)
 
@@ -359,7 +359,7 @@ def test_nearly_full_disk_reserves_less_than_a_full_step(
         real(fd, offset, size)
 
     monkeypatch.setattr(os, "posix_fallocate", nearly_full)
-    ahead = backend._space.reserved_bytes - backend.size_bytes
+    ahead = backend._reservation.reserved_bytes - backend.size_bytes
     backend.reserve(ahead + left)
     with pytest.raises(NoSpaceError):
         backend.reserve(ahead + 3 * left)
@@ -384,4 +384,4 @@ def test_space_is_reserved_for_a_large_record_whose_link_changes(tmp_path: Path,
         else:
             backend.tables.current.put(backend.begin_write(), key, b"")
     backend.commit()
-    assert 12_000_000 < backend.size_bytes <= backend._space.reserved_bytes
+    assert 12_000_000 < backend.size_bytes <= backend._reservation.reserved_bytes
