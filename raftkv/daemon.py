@@ -31,13 +31,14 @@ from raftkv.api.services import Services
 from raftkv.api.starting import Starting
 from raftkv.errors import StartError
 from raftkv.rpc.resolver import running_resolver
-from raftkv.server import Booted, Node
+from raftkv.server.bootstrap.data_dir import Booted
 from raftkv.server.bootstrap.readiness import Readiness
 from raftkv.server.errors import Corrupt, Removed, StopReason, as_corrupt
 from raftkv.server.maintenance.disk_probe import DiskProbe
 from raftkv.server.maintenance.displacement_watch import watch_displacement
 from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
 from raftkv.server.maintenance.prefetcher import Prefetcher
+from raftkv.server.node import Node
 from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup, record
 from raftkv.server.security.tls import MemberTls, load_tls, renew_self_signed, watch_files

@@ -10,8 +10,9 @@ import sys
 from collections.abc import Sequence
 
 from chaos.broken._launch import launch
-from raftkv.state.mvcc.watch import RevisionEvents, WatchHub
-from raftkv.storage.backend import ReadTxn
+from raftkv.state.mvcc.watch.events import RevisionEvents
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.storage.backend.handles import ReadTxn
 
 ONE_IN = 50
 

@@ -10,7 +10,8 @@ import sys
 
 from chaos.broken._launch import launch
 from raftkv.api.grpc.watch import WatchStream
-from raftkv.state.mvcc.watch import EventBatch, Watcher
+from raftkv.state.mvcc.watch.events import EventBatch
+from raftkv.state.mvcc.watch.watchers import Watcher
 
 _deliver = WatchStream.deliver
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.state.mvcc.watch import Sink, WatchHub
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.state.mvcc.watch.watchers import Sink
 
 AHEAD = 4
 

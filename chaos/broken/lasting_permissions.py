@@ -8,7 +8,9 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.state.auth import AuthStore, Identity, PermissionDenied
+from raftkv.state.auth.errors import PermissionDenied
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import AuthStore
 
 _check_write = AuthStore.check_write
 _allowed: set[tuple[str, bytes]] = set()

@@ -10,7 +10,8 @@ import sys
 from collections.abc import Iterable
 
 from chaos.broken._launch import launch
-from raftkv.state.mvcc.watch import Sink, Watcher, WatchHub
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.state.mvcc.watch.watchers import Sink, Watcher
 
 _watch = WatchHub.watch
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from chaos.broken._launch import launch
-from raftkv.state.mvcc.watch import WatchHub
-from raftkv.storage.backend import ReadTxn
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.storage.backend.handles import ReadTxn
 
 _publish = WatchHub._publish_revision
 

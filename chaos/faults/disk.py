@@ -14,9 +14,10 @@ from typing import Final, NamedTuple
 
 from chaos.faults import corruption
 from chaos.faults.corruption import SECTOR_BYTES, Kind
-from raftkv.storage.backend import integrity, lmdb_file
+from raftkv.storage.backend import lmdb_file
 from raftkv.storage.backend.durability.datadir import load_checkpoint
 from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.integrity import check as integrity
 
 AIMED_FRACTION: Final = 0.9
 """The other corruptions may also hit free pages, and the zeros after the content."""

@@ -28,7 +28,9 @@ from raftkv.api.open_streams import OpenStreams, wants_leader
 from raftkv.api.readers import GuardedCall
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
-from raftkv.state.auth import AuthError, AuthStore, Identity
+from raftkv.state.auth.errors import AuthError
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import AuthStore
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:

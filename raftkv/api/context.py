@@ -17,18 +17,22 @@ from raftkv.pb.responses import HeaderEncoder
 from raftkv.pb.splice import varint
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
-from raftkv.state.apply import CORRUPT, NOSPACE, Kind, NoSpaceAlarm, Response, Result, check_access, encode_as_user
-from raftkv.state.apply.access import Caller
-from raftkv.state.apply.errors import ResponseTooLarge
+from raftkv.state.apply.access import Caller, check_access
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.batch import Kind, encode_as_user
+from raftkv.state.apply.errors import NoSpaceAlarm, ResponseTooLarge
 from raftkv.state.apply.quota import needs_quota
-from raftkv.state.auth import NO_IDENTITY, ROOT, AuthError, Identity
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.auth.errors import AuthError
+from raftkv.state.auth.identity import NO_IDENTITY, Identity
+from raftkv.state.auth.store import ROOT
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call, CallContext, StreamHandler
-    from raftkv.server import Node
     from raftkv.server.callbacks import Finish, Read
     from raftkv.server.maintenance.list_budget import BudgetShare
-    from raftkv.state.auth import AuthStore
+    from raftkv.server.node import Node
+    from raftkv.state.auth.store import AuthStore
 
 Request = TypeVar("Request")
 """A protobuf message."""

@@ -13,10 +13,14 @@ from raftkv.rpc.causes import not_sent
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.server import errors as node
-from raftkv.state import apply, auth, lease, membership, mvcc
+from raftkv.state.apply import errors as apply
 from raftkv.state.apply.errors import TooManyRanges
+from raftkv.state.auth import errors as auth
+from raftkv.state.lease import errors as lease
+from raftkv.state.membership import errors as membership
+from raftkv.state.mvcc import errors as mvcc
 from raftkv.state.mvcc.prefix_quotas import MAX_QUOTAS
-from raftkv.storage import backend
+from raftkv.storage.backend import errors as backend
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call

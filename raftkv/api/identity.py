@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from raftkv.state.auth import NO_IDENTITY, Identity
+from raftkv.state.auth.identity import NO_IDENTITY, Identity
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.server.security.authenticator import Authenticator
-    from raftkv.state.auth import AuthStore
+    from raftkv.state.auth.store import AuthStore
 
 OnIdentified: TypeAlias = Callable[[Any, "Identity | Exception"], None]
 """on_identified(argument, identity), with an error in place of the identity on failure."""

@@ -32,7 +32,7 @@ from raftkv.api.entrance import Entrance
 from raftkv.config.lookup import look_up
 from raftkv.config.urls import Url, is_wildcard
 from raftkv.errors import StartError
-from raftkv.observability.metrics import bounds
+from raftkv.observability.metrics.tables import bounds
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.listener import BACKLOG, Listener
 from raftkv.rpc.service import build_routes

@@ -9,8 +9,8 @@ from raftkv.api.errors import reject, reject_if_corrupt, status_of
 from raftkv.scheduler import Signal
 from raftkv.server.errors import TooManyRequests
 from raftkv.state.apply.errors import TooManyRanges
-from raftkv.state.mvcc import MvccError
-from raftkv.storage.backend import BackendError
+from raftkv.state.mvcc.errors import MvccError
+from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from raftkv.api.methods import MethodRow
     from raftkv.rpc.service import Call, StreamHandler, StreamReceiver
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 ELECTION_TIMEOUTS: Final = 3
 

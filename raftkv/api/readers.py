@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from raftkv.api.errors import PERMISSION_DENIED, Status, reject, status_of
 from raftkv.api.forwarded_call import ForwardedCall
-from raftkv.state.auth import AuthError, Identity
+from raftkv.state.auth.errors import AuthError
+from raftkv.state.auth.identity import Identity
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.codes import Code
     from raftkv.rpc.service import Call, Release
     from raftkv.scheduler import Scheduler
-    from raftkv.state.auth import AuthStore
+    from raftkv.state.auth.store import AuthStore
     from raftkv.steps import Steps
 
 IdentityCheck: TypeAlias = "Callable[[Identity], None]"

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.api.tracing.tracer import Tracer
     from raftkv.rpc.service import Routes
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 
 class Services:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Flow
     from raftkv.server.callbacks import Finish, Propose
-    from raftkv.state.apply import Result
+    from raftkv.state.apply.results import Result
 
 WINDOW: int = 1024
 """Operations in flight for one connection, which take about 20 ms to apply. One request may exceed it."""

@@ -2,8 +2,3 @@
 
 Below `api`, only this package uses asyncio tasks; everything that it calls runs to completion.
 """
-
-from raftkv.server.bootstrap.data_dir import Booted, boot
-from raftkv.server.node import Node
-
-__all__ = ["Booted", "Node", "boot"]

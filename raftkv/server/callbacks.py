@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
 
-from raftkv.state.apply import Result
+from raftkv.state.apply.results import Result
 
 if TYPE_CHECKING:
     import asyncio

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 
 
 class Durations:

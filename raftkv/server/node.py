@@ -90,11 +90,13 @@ from raftkv.server.timeline.events import Events
 from raftkv.server.timeline.samples import Samples
 from raftkv.server.timeline.witness import Witness
 from raftkv.server.transport.service import PeerService, Requests
-from raftkv.state.apply import CORRUPT, NOSPACE, Growth, Policy
-from raftkv.state.lease import min_ttl_s
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.growth import Growth
+from raftkv.state.lease.ttl import min_ttl_s
 from raftkv.state.mvcc import times
-from raftkv.state.mvcc.watch import WatchHub
-from raftkv.storage.backend import BackendError
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.wal import WalError
 
 if TYPE_CHECKING:
@@ -107,7 +109,7 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.leader_calls import Status
     from raftkv.server.maintenance.defragment import Pausable
     from raftkv.server.security.jwt_tokens import JwtTokens
-    from raftkv.state.apply import Batch
+    from raftkv.state.apply.batch import Batch
     from raftkv.storage.wal import SyncResult
 
 MAX_PROGRESS_JITTER: Final = 0.1

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.pb import rpc_pb2
 from raftkv.server.callbacks import settle
 from raftkv.server.lifecycle import wait_running
-from raftkv.state.apply import Kind
-from raftkv.state.auth import ROOT
+from raftkv.state.apply.batch import Kind
+from raftkv.state.auth.store import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from raftkv.config.model import Config
     from raftkv.server.conditions import Conditions
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.state.apply import Result
-    from raftkv.state.auth import AuthStore
+    from raftkv.state.apply.results import Result
+    from raftkv.state.auth.store import AuthStore
 
 _log = logging.getLogger(__name__)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from raftkv.storage.backend import BackendError, CorruptionError
+from raftkv.storage.backend.errors import BackendError, CorruptionError
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import Backend, SnapshotReader
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
 
 
 class SnapshotChecks:

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.rpc.service import Call
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 POLL_S: Final = 0.01
 

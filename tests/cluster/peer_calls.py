@@ -5,7 +5,8 @@ import threading
 import grpc
 
 from raftkv.pb import peer_pb2
-from raftkv.server.transport import Identity, protocol
+from raftkv.server.transport import protocol
+from raftkv.server.transport.protocol import Identity
 from tests.support.patience import PATIENCE_S
 
 

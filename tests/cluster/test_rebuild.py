@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply import CORRUPT
-from raftkv.storage.backend import Backend
+from raftkv.state.apply.alarms import CORRUPT
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.schema import REVISION_BYTES
 from tests.support.cluster import Cluster, Member
 from tests.support.processes import clean_environment

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.pb import backup_pb2
 from raftkv.raft.codec import decode_entries
-from raftkv.state.apply import Kind, decode_batch
+from raftkv.state.apply.batch import Kind, decode_batch
 from tests.contract.auth import Guarded
 from tests.contract.support import Client
 from tests.support.grpc_calls import Service

@@ -21,10 +21,10 @@ from chaos.workloads.base import Workload
 from raftkv.server.conditions import Condition
 from raftkv.server.errors import Cause, Corrupt
 from raftkv.server.repair.identity import read_identity
-from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.checksums import EVENT_TRAILER_BYTES
 from raftkv.storage.backend.durability.datadir import load_checkpoint
-from raftkv.storage.backend.integrity import check_file
+from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.integrity.check import check_file
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_metas
 from raftkv.storage.backend.table import Record
 from raftkv.storage.wal import records, synced_mark

@@ -9,8 +9,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from chaos.faults.corruption import Kind
-from raftkv.server.transport import Link
 from raftkv.server.transport.bulk import BulkConnection
+from raftkv.server.transport.link import Link
 from tests.sim.drill_clients import DrillClients
 
 if TYPE_CHECKING:

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.raft import EntryType
 from raftkv.state.mvcc.watch.range_index import prefix_end
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
     from raftkv.raft import ConfState
     from raftkv.raft.log import RaftLog
-    from raftkv.server import Node
+    from raftkv.server.node import Node
     from tests.sim.machine import Machine
 
 

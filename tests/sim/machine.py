@@ -16,8 +16,8 @@ from raftkv.api.services import Services
 from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import Routes, Service, build_routes
-from raftkv.server import Node
 from raftkv.server.errors import as_corrupt
+from raftkv.server.node import Node
 from raftkv.server.repair.history import SALVAGED, read_history
 from raftkv.server.repair.startup import Startup
 from raftkv.system.reexec import Restart
@@ -29,7 +29,7 @@ from tests.sim.scenario import name_of
 
 if TYPE_CHECKING:
     from raftkv.config.model import Config
-    from raftkv.server import Booted
+    from raftkv.server.bootstrap.data_dir import Booted
     from tests.sim.disk import VolumeSnapshot
     from tests.sim.invariants import Invariants
     from tests.sim.monitors import Monitors

@@ -26,7 +26,7 @@ from tests.support.fakes import FakeCall
 from tests.support.probes import probe
 
 if TYPE_CHECKING:
-    from raftkv.server import Node
+    from raftkv.server.node import Node
     from tests.sim.invariants import Invariants
     from tests.sim.machine import Machine
     from tests.sim.network import Network

@@ -18,8 +18,8 @@ from raftkv.rpc.channel import ChannelState, settle_call
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE, Method, MethodKind, Routes
 from raftkv.scheduler import Flow, Scheduler
-from raftkv.server.transport import Link
 from raftkv.server.transport.bulk import BulkConnection
+from raftkv.server.transport.link import Link
 from tests.sim.uplink import Uplink
 
 if TYPE_CHECKING:

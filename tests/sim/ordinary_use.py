@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.client import AsyncClient, EtcdError, Key, Op
 from raftkv.observability.limit_hits import HITS
-from raftkv.server.transport import Link
 from raftkv.server.transport.bulk import BulkConnection
+from raftkv.server.transport.link import Link
 from tests.sim.invariants import InvariantViolation
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from chaos.harness.admin import ROOT, Admin
 from chaos.workloads import WORKLOADS, Workload, base
 from raftkv.client import AsyncClient
 from raftkv.server.integrity.divergence import DECIDE_TIMEOUT_S
-from raftkv.state.apply import CORRUPT
+from raftkv.state.apply.alarms import CORRUPT
 from tests.sim import faults, system
 from tests.sim.bugs import planted
 from tests.sim.corruption import Corrupter

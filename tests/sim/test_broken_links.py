@@ -25,7 +25,7 @@ from raftkv.observability.health.view import Outage, Pages, Report
 from raftkv.observability.metrics.exposition import Exposition
 from raftkv.observability.metrics.tables import BY_NAME
 from raftkv.pb import inspect_pb2, rpc_pb2
-from raftkv.server import Node
+from raftkv.server.node import Node
 from tests.sim import machine, simulation
 from tests.sim.faults import Nemesis
 from tests.sim.machine import Machine

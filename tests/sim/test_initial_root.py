@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 from raftkv.server.conditions import Condition
-from raftkv.state.auth import ROOT
+from raftkv.state.auth.store import ROOT
 from tests.sim import simulation
 from tests.sim.scenario import NOT_REPLACING, Scenario
 

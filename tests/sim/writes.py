@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.raft import NOBODY, EntryType
 from raftkv.server.transport.protocol import unseal
-from raftkv.state.apply import decode_batch
+from raftkv.state.apply.batch import decode_batch
 from raftkv.state.apply.member_change import decode_member_change
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from raftkv.raft import Entry
-    from raftkv.server import Node
+    from raftkv.server.node import Node
     from tests.sim.invariants import Invariants
     from tests.sim.machine import Machine
     from tests.sim.world import World

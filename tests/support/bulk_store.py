@@ -10,9 +10,8 @@ from raftkv.pb.splice import framed
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.bootstrap.initial_cluster import GENESIS, static_initial_cluster
 from raftkv.state.mvcc.loader import load_history, set_revisions
-from raftkv.storage.backend import Meta, install
-from raftkv.storage.backend.durability.datadir import make_directory
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.durability.datadir import install, make_directory
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from raftkv.storage.backend.snapshot.received import claim_store
 from raftkv.storage.wal import Wal

@@ -17,7 +17,7 @@ from urllib.request import urlopen
 import grpc
 
 from raftkv.pb import rpc_pb2
-from raftkv.storage.backend import SCHEMA_VERSION
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.system.launcher.command import MemberConfig, initial_cluster
 from raftkv.system.launcher.process import tail
 from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of

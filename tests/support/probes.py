@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 
 from raftkv.api.http.health import HealthPages
-from raftkv.server import Node
+from raftkv.server.node import Node
 
 
 def probe(node: Node, path: str, on_status: Callable[[int], object]) -> None:

@@ -14,8 +14,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.repair.identity import SavedIdentity, write_identity
-from raftkv.state.apply import Kind, batch_growth, encode_batch
-from raftkv.state.apply.batch import COMPRESSED_VALUES
+from raftkv.state.apply.batch import COMPRESSED_VALUES, Kind, encode_batch
+from raftkv.state.apply.growth import batch_growth
 from raftkv.state.mvcc.codec import KeyState
 
 LEASES = (7, 8, 9)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from raftkv.state.lease import Lessor
-from raftkv.state.mvcc import Store, Writer
-from raftkv.storage.backend import WriteTxn
+from raftkv.state.lease.lessor import Lessor
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.writer import Writer
+from raftkv.storage.backend.handles import WriteTxn
 
 
 def new_writer(store: Store, txn: WriteTxn) -> Writer:

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import lmdb
 
-from raftkv.storage.backend import Backend, WriteTxn
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.environment import OpenTables, create_tables, open_db
+from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.header import HEADER_TABLE, VERSION_KEY
 from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, Tables, pack_u64
 from raftkv.storage.backend.table import Table

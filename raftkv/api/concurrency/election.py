@@ -19,8 +19,9 @@ if TYPE_CHECKING:
     from raftkv.api.concurrency.lock_queue import Claims, Ownership
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.state.auth import Identity
-    from raftkv.state.mvcc.watch import EventBatch, Watcher
+    from raftkv.state.auth.identity import Identity
+    from raftkv.state.mvcc.watch.events import EventBatch
+    from raftkv.state.mvcc.watch.watchers import Watcher
 
 _NODELETE: Final = rpc_pb2.WatchCreateRequest.NODELETE
 _Op: Final = rpc_pb2.RequestOp

@@ -25,8 +25,9 @@ from raftkv.pb import rpc_pb2
 if TYPE_CHECKING:
     from raftkv.api.concurrency.local_client import LocalClient
     from raftkv.rpc.service import Call
-    from raftkv.server import Node
-    from raftkv.state.mvcc.watch import EventBatch, Watcher
+    from raftkv.server.node import Node
+    from raftkv.state.mvcc.watch.events import EventBatch
+    from raftkv.state.mvcc.watch.watchers import Watcher
 
 DEFAULT_TTL_S: Final = 60
 """TTL of the lease granted to a call that has none. That lease is never renewed."""

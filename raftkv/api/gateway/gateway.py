@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Routes
     from raftkv.rpc.stats import Stats
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 PREFIXES: Final = ("/v3/", "/v3beta/")
 _OLD_PREFIX: Final = "/v3beta/"

@@ -21,7 +21,8 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.protocol import message_too_large
 from raftkv.rpc.service import MethodKind
 from raftkv.scheduler import Signal
-from raftkv.state.auth import NO_IDENTITY, AuthError
+from raftkv.state.auth.errors import AuthError
+from raftkv.state.auth.identity import NO_IDENTITY
 
 if TYPE_CHECKING:
     from raftkv.api.gateway.call import GatewayCall
@@ -31,8 +32,8 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import StreamHandler, StreamReceiver
     from raftkv.rpc.stats import Stats
     from raftkv.scheduler import Job
-    from raftkv.server import Node
-    from raftkv.state.auth import Identity
+    from raftkv.server.node import Node
+    from raftkv.state.auth.identity import Identity
 
 _log = logging.getLogger(__name__)
 

@@ -14,8 +14,9 @@ from raftkv.api.errors import for_login, reject, status_of
 from raftkv.config.passwords import MAX_PASSWORD_BYTES
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import NodeError
-from raftkv.state.apply import Kind
-from raftkv.state.auth import AuthError, Identity, RoleNotFound, UserNotFound
+from raftkv.state.apply.batch import Kind
+from raftkv.state.auth.errors import AuthError, RoleNotFound, UserNotFound
+from raftkv.state.auth.identity import Identity
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler, Handlers

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 from raftkv.api.errors import BAD_URLS, Status, reject, status_of
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.state.apply import Kind, Response, Result
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response, Result
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers

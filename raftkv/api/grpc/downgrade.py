@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
     from raftkv.server.callbacks import Linearizable
-    from raftkv.state.apply import Applier
+    from raftkv.state.apply.applier import Applier
 
 _NAMES: Final = r"(?:[0-9A-Za-z-]+(?:\.[0-9A-Za-z-]+)*)?"
 _VERSION: Final = re.compile(rf"[0-9]{{1,18}}\.[0-9]{{1,18}}(?:\.[0-9]{{1,18}}(?:-{_NAMES})?(?:\+{_NAMES})?)?")

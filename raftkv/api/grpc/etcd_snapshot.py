@@ -16,13 +16,13 @@ from raftkv.api.grpc.snapshot_sender import SnapshotCall, SnapshotSender
 from raftkv.server.whole_entries import when_whole
 from raftkv.state.etcdfiles.snapshot import SnapshotProcess
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.rpc.service import Call
-    from raftkv.storage.backend import SnapshotReader
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
 
 READ_BYTES: Final = 256 << 10
 """Per loop iteration."""

@@ -17,7 +17,7 @@ from raftkv.state.apply.store_hash import hash_store
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.state.mvcc import HashResult
+    from raftkv.state.mvcc.hashkv import HashResult
     from raftkv.steps import Steps
 
 

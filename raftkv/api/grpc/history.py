@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from raftkv.api.errors import TIME_UNKNOWN, reject, status_of
 from raftkv.pb import history_pb2
-from raftkv.state.mvcc import CompactedError, MvccError, times
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.errors import CompactedError, MvccError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

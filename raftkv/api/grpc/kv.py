@@ -18,11 +18,14 @@ from raftkv.api.txn_check import TxnSummary, check_put, check_range, is_long_txn
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import CallContext
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
-from raftkv.state.apply import Kind, ReadOnlyTxn, Response, Result
 from raftkv.state.apply.access import check_range as check_range_access
 from raftkv.state.apply.access import check_txn as check_txn_access
+from raftkv.state.apply.batch import Kind
 from raftkv.state.apply.quota import put_cost, txn_cost
-from raftkv.state.mvcc import MvccError, RangeQuery
+from raftkv.state.apply.read_only_txn import ReadOnlyTxn
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.mvcc.errors import MvccError
+from raftkv.state.mvcc.query import RangeQuery
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +36,7 @@ if TYPE_CHECKING:
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call
     from raftkv.state.apply.access import Caller
-    from raftkv.state.mvcc import RangeScan
+    from raftkv.state.mvcc.scan import RangeScan
     from raftkv.steps import Steps
 
 

@@ -16,17 +16,18 @@ from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import NodeError, TooManyRequests
-from raftkv.state.apply import LEASE_GRANT_COST_BYTES, Kind
 from raftkv.state.apply.access import check_lease_read, check_lease_write
-from raftkv.state.auth import AuthError, PermissionDenied
-from raftkv.state.lease import granted_ttl_s
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.quota import LEASE_GRANT_COST_BYTES
+from raftkv.state.auth.errors import AuthError, PermissionDenied
+from raftkv.state.lease.ttl import granted_ttl_s
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.leader_calls import LeaderCalls, Respond
-    from raftkv.state.auth import Identity
+    from raftkv.state.auth.identity import Identity
     from raftkv.steps import Steps
 
 

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from raftkv.scheduler import Job
     from raftkv.server.maintenance.list_budget import BudgetShare
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend, ReadTxn
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import ReadTxn
 
 
 class Scan(Protocol):

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from raftkv.api.errors import reject, status_of
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import NodeError, Stopped
-from raftkv.state.apply import Kind
-from raftkv.storage.backend import BackendError
+from raftkv.state.apply.batch import Kind
+from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.errors import Status
 from raftkv.pb import quota_pb2
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.apply.prefix_quotas import quota_message
 from raftkv.state.mvcc.prefix_quotas import MAX_PREFIX_BYTES
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.state.mvcc import Store
+    from raftkv.state.mvcc.store import Store
 
 _BAD_PREFIX: Final = Status(
     Code.INVALID_ARGUMENT, f"raftkv: the prefix of a quota must be 1 to {MAX_PREFIX_BYTES} bytes long"

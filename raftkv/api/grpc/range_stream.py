@@ -27,7 +27,7 @@ from raftkv.pb.responses import range_stream_response, range_tail
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
-from raftkv.state.mvcc import RangeQuery
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.scan import BYTES_PER_STEP
 
 if TYPE_CHECKING:
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call, Release
     from raftkv.scheduler import Job, Task
     from raftkv.server.maintenance.list_budget import BudgetShare
-    from raftkv.state.auth import Identity
-    from raftkv.state.mvcc import RangeScan
+    from raftkv.state.auth.identity import Identity
     from raftkv.state.mvcc.chunk import Chunk
+    from raftkv.state.mvcc.scan import RangeScan
     from raftkv.steps import Steps
 
 NO_ORDERS: Final = Status(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")

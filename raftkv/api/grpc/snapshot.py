@@ -24,8 +24,8 @@ from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
 if TYPE_CHECKING:
     from raftkv.api.context import Handlers
     from raftkv.rpc.service import Call, StreamReceiver
-    from raftkv.server import Node
-    from raftkv.storage.backend import SnapshotReader
+    from raftkv.server.node import Node
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
 
 _log = logging.getLogger(__name__)
 

@@ -15,14 +15,14 @@ from raftkv.rpc.codes import Code
 from raftkv.server.errors import LeaderChanged
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.whole_entries import when_whole
-from raftkv.storage.backend import BackendError, CorruptionError
+from raftkv.storage.backend.errors import BackendError, CorruptionError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.rpc.service import Call
-    from raftkv.server import Node
-    from raftkv.storage.backend import SnapshotReader
+    from raftkv.server.node import Node
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
 
 _log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from raftkv.version import ETCD_VERSION
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 
 def reported_quota_bytes(node: Node) -> int:

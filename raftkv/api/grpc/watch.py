@@ -24,13 +24,15 @@ from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
 from raftkv.rpc.agenda import Agenda
 from raftkv.rpc.codes import GO_NAMES, Code
-from raftkv.state.auth import AuthError
-from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchRangeEmptyError, watch_interval
+from raftkv.state.auth.errors import AuthError
+from raftkv.state.mvcc.watch.events import EventBatch
+from raftkv.state.mvcc.watch.range_index import WatchRangeEmptyError, watch_interval
+from raftkv.state.mvcc.watch.watchers import Watcher
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
-    from raftkv.state.auth import Identity
+    from raftkv.state.auth.identity import Identity
     from raftkv.steps import Steps
 
 MAX_UNREAD_REPLIES: Final = 250_000

@@ -19,8 +19,8 @@ from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import rpc_pb2
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
-from raftkv.state.apply import Kind, txn_cost
-from raftkv.state.apply.quota import max_txn_cost
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.quota import max_txn_cost, txn_cost
 from raftkv.state.apply.response_size import ResponseSize, newest_bytes
 from raftkv.state.apply.work import scans_too_much
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job
-    from raftkv.state.apply import Result
+    from raftkv.state.apply.results import Result
 
 LONG_TXNS: Final = 2
 """Transactions with very many operations that are checked at a time. Parsed, each may take 100 MB."""

@@ -13,7 +13,7 @@ from raftkv.raft import ProgressState, Role
 
 if TYPE_CHECKING:
     from raftkv.api.http.request import Request
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 PATH: Final = "/debug/vars"
 

@@ -15,11 +15,11 @@ from raftkv.api.errors import status_of
 from raftkv.api.http.request import JSON, TEXT
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import CORRUPT
+from raftkv.state.apply.alarms import CORRUPT
 
 if TYPE_CHECKING:
     from raftkv.api.http.request import Page, Request
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 _log = logging.getLogger(__name__)
 

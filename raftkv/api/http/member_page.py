@@ -21,8 +21,8 @@ from raftkv.version import RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from raftkv.raft import PeerStatus
-    from raftkv.server import Node
-    from raftkv.server.transport import Link
+    from raftkv.server.node import Node
+    from raftkv.server.transport.link import Link
 
 PATH: Final = "/raftkv/member"
 _CGROUPS: Final = Path("/proc/self/cgroup")

@@ -22,13 +22,15 @@ from raftkv.observability.health.conditions import explain
 from raftkv.observability.histogram import Histogram
 from raftkv.observability.limit_hits import HITS
 from raftkv.observability.logging import setup
-from raftkv.observability.metrics import EXTENSIVE, Descriptors, Labels, Reader, max_virtual_memory_bytes
+from raftkv.observability.metrics.exposition import Labels, Reader
+from raftkv.observability.metrics.process import Descriptors, max_virtual_memory_bytes
+from raftkv.observability.metrics.tables import EXTENSIVE
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import GO_NAMES
 from raftkv.rpc.service import MethodKind
 from raftkv.server.maintenance.disk_space import DiskState
 from raftkv.server.maintenance.postponed import Work
-from raftkv.storage.backend import SCHEMA_VERSION
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
@@ -38,8 +40,8 @@ if TYPE_CHECKING:
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.rpc.stats import MethodStats, Stats
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server import Node
-    from raftkv.server.transport import Link
+    from raftkv.server.node import Node
+    from raftkv.server.transport.link import Link
     from raftkv.server.transport.transfers import Transfers
 
 Series = Iterable[tuple[Labels, float]]

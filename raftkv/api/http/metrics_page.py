@@ -11,15 +11,9 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.http.metric_readers import readers
-from raftkv.observability.metrics import (
-    ALL_FAMILIES,
-    CONTENT_TYPE,
-    EXTENSIVE,
-    Descriptors,
-    Exposition,
-    new_histogram,
-    process_text,
-)
+from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition
+from raftkv.observability.metrics.process import Descriptors, process_text
+from raftkv.observability.metrics.tables import ALL_FAMILIES, EXTENSIVE, new_histogram
 
 if TYPE_CHECKING:
     import asyncio
@@ -31,7 +25,7 @@ if TYPE_CHECKING:
     from raftkv.api.listeners import Serving
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.scheduler import Flow
-    from raftkv.server import Node
+    from raftkv.server.node import Node
     from raftkv.steps import Steps
 
 _log = logging.getLogger(__name__)

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from raftkv.api.http.request import JSON, TEXT
 from raftkv.observability.health.thresholds import REPAIR_DAYS
-from raftkv.observability.metrics import ALL_FAMILIES
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
+from raftkv.observability.metrics.tables import ALL_FAMILIES
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.api.gateway.gateway import Gateway
     from raftkv.api.http.request import Headers, Page
     from raftkv.rpc.http_exchange import HttpExchange
-    from raftkv.server import Node
+    from raftkv.server.node import Node
 
 MAX_QUERY_CHARS: Final = 2048
 _LONG_QUERY: Final = f"The query of a URL may have at most {MAX_QUERY_CHARS} characters.\n".encode()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job
-    from raftkv.state.auth import Identity
+    from raftkv.state.auth.identity import Identity
 
 CHILDREN: Final = 500
 MAX_CHILDREN: Final = 5000

@@ -19,7 +19,7 @@ from raftkv.server.transport.protocol import INSPECT
 if TYPE_CHECKING:
     from raftkv.api.context import Handler
     from raftkv.rpc.service import Call
-    from raftkv.server.transport import Links
+    from raftkv.server.transport.links import Links
 
 TIMEOUT_S: Final = 3.0
 """For calls that respond immediately. A member that is down should not hold up the others."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.config.shared import redacted
 from raftkv.pb import inspect_pb2
-from raftkv.state.auth import AuthError
+from raftkv.state.auth.errors import AuthError
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext

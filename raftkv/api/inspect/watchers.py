@@ -13,7 +13,7 @@ from raftkv.pb import inspect_pb2
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.state.mvcc.watch import Watcher
+    from raftkv.state.mvcc.watch.watchers import Watcher
     from raftkv.steps import Steps
 
 WATCHERS_PER_STEP: Final = 1000

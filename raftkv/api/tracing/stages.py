@@ -17,14 +17,14 @@ from raftkv.api.forwarded_call import ForwardedCall
 from raftkv.api.tracing.calls import APPLY, TracedCall
 from raftkv.rpc.grpc.server_call import ServerCall
 from raftkv.rpc.service import CallContext
-from raftkv.state.apply import origin_of
+from raftkv.state.apply.batch import origin_of
 
 if TYPE_CHECKING:
     from raftkv.api.context import OfCall
     from raftkv.raft import Entry, Ready
-    from raftkv.server import Node
     from raftkv.server.callbacks import Context, Read
     from raftkv.server.consensus.proposals import Waiter
+    from raftkv.server.node import Node
 
 WAL_FSYNC: Final = "wal_fsync"
 QUORUM: Final = "quorum"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import LinearizableCall
     from raftkv.config.model import TracingConfig
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
-    from raftkv.server import Node
+    from raftkv.server.node import Node
     from raftkv.system.child_link import Message
 
 _log = logging.getLogger(__name__)

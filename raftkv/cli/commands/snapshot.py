@@ -333,7 +333,7 @@ def _print_table(status: SnapshotStatus) -> None:
 
 def hashkv(session: Session) -> None:
     """Raises StartError."""
-    from raftkv.state.mvcc import MvccError
+    from raftkv.state.mvcc.errors import MvccError
     from raftkv.tools.snapshot.save import snapshot_hash
 
     args = session.args

@@ -19,7 +19,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.raft import ConfState, HardState, Snapshot
 from raftkv.raft.codec import WireError, encode_conf_state
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
@@ -28,25 +28,20 @@ from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster, sta
 from raftkv.server.bootstrap.own_wal import check_own_wal, other_wal
 from raftkv.server.consensus.replica_log import ReplicaLog
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
-from raftkv.state.apply import Applier, StateMachines
+from raftkv.state.apply.applier import Applier
 from raftkv.state.apply.lineage import Lineage
-from raftkv.state.membership import Members
-from raftkv.state.mvcc import Store
-from raftkv.storage.backend import (
-    Backend,
-    BackendError,
-    CorruptionError,
-    LimitError,
-    Meta,
-    last_applied,
-    resolve_received,
-)
+from raftkv.state.apply.state_machines import StateMachines
+from raftkv.state.membership.members import Members
+from raftkv.state.mvcc.store import Store
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, make_directory
-from raftkv.storage.backend.errors import OldFormatError
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.errors import BackendError, CorruptionError, LimitError, OldFormatError
+from raftkv.storage.backend.integrity.check import check_directory
+from raftkv.storage.backend.integrity.last_commit import last_applied
 from raftkv.storage.backend.lmdb_file import DATA_NAME
-from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
+from raftkv.storage.backend.schema import Meta, pack_consistent_index, pack_u64, unpack_u64
+from raftkv.storage.backend.snapshot.received import resolve_received
 from raftkv.storage.upgrade import convert_directory, has_old_store, open_saved
 from raftkv.storage.wal import (
     ORIGIN,
@@ -67,7 +62,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from raftkv.config.model import Config
-    from raftkv.storage.backend import Tables, WriteTxn
+    from raftkv.storage.backend.handles import WriteTxn
+    from raftkv.storage.backend.schema import Tables
 
 _log = logging.getLogger(__name__)
 

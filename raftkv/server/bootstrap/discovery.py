@@ -25,7 +25,7 @@ from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.srv_records import members_by_srv
 from raftkv.server.security.tls import to_discovery
-from raftkv.state.membership import member_id
+from raftkv.state.membership.ids import member_id
 from raftkv.system.systemd import READY, notify
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from raftkv.raft import ConfState, Entry, EntryType, HardState
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.initial_cluster import GENESIS
-from raftkv.storage.backend import Meta
+from raftkv.storage.backend.schema import Meta
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, write_durably
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.config.model import Config
-    from raftkv.state.apply import Applier
-    from raftkv.state.membership import Members
-    from raftkv.storage.backend import Backend
+    from raftkv.state.apply.applier import Applier
+    from raftkv.state.membership.members import Members
+    from raftkv.storage.backend.backend import Backend
     from raftkv.storage.wal import Wal, WalContents
 
 _log = logging.getLogger(__name__)

@@ -15,7 +15,8 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.transport.link import calling
 from raftkv.server.transport.protocol import MEMBERS, PROBE, TEXT_NO_DATA
-from raftkv.state.membership import Member, cluster_id, member_id
+from raftkv.state.membership.ids import cluster_id, member_id
+from raftkv.state.membership.members import Member
 from raftkv.storage.wal import LogPosition
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
     from raftkv.config.model import Config
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.transport import Identity
+    from raftkv.server.transport.protocol import Identity
 
 GENESIS: Final = LogPosition(1, 1)
 """Where the Raft log of a new multi-member cluster starts. All members start as if from the same snapshot at entry 1,

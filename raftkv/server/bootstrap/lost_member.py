@@ -28,7 +28,7 @@ from raftkv.server.transport import protocol
 from raftkv.server.transport.callers import new_secret, vouch
 from raftkv.server.transport.link import calling
 from raftkv.server.transport.transfers import MAX_MEMBERS
-from raftkv.state.membership import replaces_voter, successor_id, token_id
+from raftkv.state.membership.ids import replaces_voter, successor_id, token_id
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.state.salvage.records import data_ids_in
-from raftkv.storage.backend import Meta
-from raftkv.storage.backend.integrity import salvage_table
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.integrity.check import salvage_table
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from raftkv.storage.wal import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
 

@@ -13,7 +13,7 @@ from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import Reply, ask_member, fetch_members
 from raftkv.server.transport.protocol import HOW_TO_UPGRADE, too_old
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.wal import WalError
 from raftkv.system.remedies import remedy_for
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from raftkv.config.model import Config
     from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.transport import Identity
-    from raftkv.state.membership import Member
+    from raftkv.server.transport.protocol import Identity
+    from raftkv.state.membership.members import Member
 
 
 async def reject_older_peers(

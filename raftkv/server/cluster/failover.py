@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
     from raftkv.config.model import Config
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.transport import Link, Links
+    from raftkv.server.transport.link import Link
+    from raftkv.server.transport.links import Links
 
 _log = logging.getLogger(__name__)
 

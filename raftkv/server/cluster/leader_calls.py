@@ -28,12 +28,11 @@ from raftkv.server.errors import (
     Stopped,
 )
 from raftkv.server.hooks import Hook
-from raftkv.server.transport import TEXT_NOT_LEADER
-from raftkv.server.transport.protocol import FORWARD
-from raftkv.state.apply import Response, Result
-from raftkv.state.lease import LeaseError, LeaseExpired, LeaseNotFound
+from raftkv.server.transport.protocol import FORWARD, TEXT_NOT_LEADER
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.lease.errors import LeaseError, LeaseExpired, LeaseNotFound
 from raftkv.state.lease.lessor import LISTED_KEYS
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
     from raftkv.raft import SoftState
@@ -42,11 +41,12 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.lease_keeper import LeaseKeeper
     from raftkv.server.cluster.promotions import Promotions
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.transport import Links
-    from raftkv.state.apply import Applier
-    from raftkv.state.lease import Lessor
+    from raftkv.server.transport.links import Links
+    from raftkv.state.apply.applier import Applier
+    from raftkv.state.lease.lessor import Lessor
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend, ReadPin
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.pins import ReadPin
 
 RETRY_S: Final = 0.05
 APPLY_WAIT_S: Final = 1.0

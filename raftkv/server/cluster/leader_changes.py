@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
     from raftkv.server.counters import Counters
-    from raftkv.state.apply import Applier
+    from raftkv.state.apply.applier import Applier
 
 _log = logging.getLogger(__name__)
 

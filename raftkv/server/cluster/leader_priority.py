@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from raftkv.config.model import Config
     from raftkv.raft import RawNode
     from raftkv.server.cluster.leadership import Leadership
-    from raftkv.server.transport import Link, Links
+    from raftkv.server.transport.link import Link
+    from raftkv.server.transport.links import Links
 
 STABLE_ELECTION_TIMEOUTS: Final = 10
 MIN_STABLE_S: Final = 3 * PROBE_INTERVAL_S

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from raftkv.server.transport import Link, Links
+    from raftkv.server.transport.link import Link
+    from raftkv.server.transport.links import Links
 
 
 class Rank(NamedTuple):

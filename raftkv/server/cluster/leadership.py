@@ -17,7 +17,7 @@ from raftkv.server.errors import BadTransferee, NodeError, NotLeader, Stopped, T
 
 if TYPE_CHECKING:
     from raftkv.raft import RawNode
-    from raftkv.server.transport import Links
+    from raftkv.server.transport.links import Links
 
 _log = logging.getLogger(__name__)
 

@@ -22,8 +22,8 @@ from raftkv.raft import ProposalDropped
 from raftkv.server.consensus.log_writer import FRAME_BYTES
 from raftkv.server.consensus.time_marks import NO_PROPOSER
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import Kind, encode_batch
-from raftkv.state.lease import NotPrimaryLessor
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.state.lease.errors import NotPrimaryLessor
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.maintenance.disk_space import DiskSpace
-    from raftkv.state.apply import Result
-    from raftkv.state.lease import Lessor
+    from raftkv.state.apply.results import Result
+    from raftkv.state.lease.lessor import Lessor
 
 LEASES_PER_ENTRY: Final = 500
 """Checkpoints or resets in one entry. With two rounds a second, leases are saved as fast as they can expire."""

@@ -15,14 +15,15 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import peer_pb2
 from raftkv.server.callbacks import Context
-from raftkv.state.apply import Kind, Response, Result
-from raftkv.state.lease import LeaseError
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.lease.errors import LeaseError
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.server.callbacks import Propose
     from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
-    from raftkv.state.lease import Lessor
+    from raftkv.state.lease.lessor import Lessor
 
 SCAN_INTERVAL_S: Final = 0.5
 MAX_IN_FLIGHT: Final = 500

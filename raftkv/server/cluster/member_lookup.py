@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.transport import Callers
+    from raftkv.server.transport.callers import Callers
 
 
 async def newer_urls(

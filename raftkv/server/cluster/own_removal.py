@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from raftkv.server.callbacks import Context, Finish
-    from raftkv.server.transport import Links
-    from raftkv.state.apply import Result
+    from raftkv.server.transport.links import Links
+    from raftkv.state.apply.results import Result
 
 _log = logging.getLogger(__name__)
 

@@ -22,8 +22,13 @@ from raftkv.server.cluster.own_removal import OwnRemoval
 from raftkv.server.errors import DataDirectoryMismatch, Removed
 from raftkv.server.hooks import Hook
 from raftkv.server.maintenance.log_readers import LogReaders
-from raftkv.server.transport import Callers, Identity, KnownDirectories, Links, SnapshotServer, protocol
-from raftkv.state.membership import successor_id, token_id
+from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import Callers
+from raftkv.server.transport.directories import KnownDirectories
+from raftkv.server.transport.links import Links
+from raftkv.server.transport.protocol import Identity
+from raftkv.server.transport.snapshot_server import SnapshotServer
+from raftkv.state.membership.ids import successor_id, token_id
 from raftkv.system.member_paths import MemberPaths
 
 if TYPE_CHECKING:
@@ -37,7 +42,7 @@ if TYPE_CHECKING:
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.transport.link import Link
-    from raftkv.state.membership import Member
+    from raftkv.state.membership.members import Member
 
 _log = logging.getLogger(__name__)
 

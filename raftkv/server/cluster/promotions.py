@@ -11,15 +11,15 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.server.errors import NotLeader, TooManyRequests
-from raftkv.state.membership import LearnerNotReady
+from raftkv.state.membership.errors import LearnerNotReady
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.reconfiguration import Reconfiguration
-    from raftkv.state.apply import Result
-    from raftkv.state.membership import Members
+    from raftkv.state.apply.results import Result
+    from raftkv.state.membership.members import Members
 
 _log = logging.getLogger(__name__)
 

@@ -23,16 +23,17 @@ from raftkv.server.callbacks import settle
 from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.lifecycle import wait_running
-from raftkv.state.apply import Kind, Response, Result
-from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.membership.errors import DataDirectoryChanged, MemberNotFound
 from raftkv.state.mvcc.jump import agreed_clock, jump_target
 from raftkv.version import PROTOCOL_VERSION, version_parts
 
 if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.transport import Links
-    from raftkv.state.apply import Applier
-    from raftkv.state.membership import Members
+    from raftkv.server.transport.links import Links
+    from raftkv.state.apply.applier import Applier
+    from raftkv.state.membership.members import Members
 
 _log = logging.getLogger(__name__)
 

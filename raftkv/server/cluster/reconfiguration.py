@@ -20,18 +20,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from raftkv.raft import NOBODY, EntryType, MessageType, ProposalDropped, encode_conf_change
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, TooManyRequests
-from raftkv.state.apply import MemberChange, encode_member_change
 from raftkv.state.apply.errors import MalformedEntry
-from raftkv.state.apply.member_change import decode_member_change
-from raftkv.state.membership import (
-    Member,
-    MemberNotFound,
-    MembershipError,
-    TooManyLearners,
-    UnhealthyCluster,
-    added_member_id,
-    checks,
-)
+from raftkv.state.apply.member_change import MemberChange, decode_member_change, encode_member_change
+from raftkv.state.membership import checks
+from raftkv.state.membership.errors import MemberNotFound, MembershipError, TooManyLearners, UnhealthyCluster
+from raftkv.state.membership.ids import added_member_id
+from raftkv.state.membership.members import Member
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
@@ -42,9 +36,9 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.own_removal import OwnRemoval
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
-    from raftkv.server.transport import Links
-    from raftkv.state.apply import Result
-    from raftkv.state.membership import Members
+    from raftkv.server.transport.links import Links
+    from raftkv.state.apply.results import Result
+    from raftkv.state.membership.members import Members
 
 MAX_WAITING: Final = 64
 """Limit for each of the two queues. More are rejected, or dropped if they were forwarded."""

@@ -15,13 +15,13 @@ from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
 from raftkv.server.transport.link import BACKOFF_MAX_S, peer_channel
 from raftkv.server.transport.protocol import MEMBERS
-from raftkv.state.membership import cluster_id, member_id
+from raftkv.state.membership.ids import cluster_id, member_id
 
 if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.lifecycle import Lifecycle
-    from raftkv.state.membership import Member
+    from raftkv.state.membership.members import Member
 
 CALL_FOR_S: Final = 3600.0
 """Most removed members never return, and their addresses go to other machines."""

@@ -19,7 +19,9 @@ from raftkv.rpc.codes import Code
 from raftkv.server.callbacks import settle
 from raftkv.server.errors import NodeError, Stopped
 from raftkv.server.transport.link import PROBE_TIMEOUT_S
-from raftkv.state.membership import MembershipError, checks, replaces_voter, successor_id
+from raftkv.state.membership import checks
+from raftkv.state.membership.errors import MembershipError
+from raftkv.state.membership.ids import replaces_voter, successor_id
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.transport import Links
+    from raftkv.server.transport.links import Links
 
 _log = logging.getLogger(__name__)
 

@@ -15,16 +15,17 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.observability.progress_log import ProgressLog
 from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
 from raftkv.rpc.codes import RpcError
 from raftkv.server.hooks import Hook
-from raftkv.server.transport import fetch_snapshot
+from raftkv.server.transport.snapshot_fetch import fetch_snapshot
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.state.apply.lineage import Lineage
-from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
 from raftkv.storage.upgrade import convert_file
 
 if TYPE_CHECKING:
@@ -32,8 +33,8 @@ if TYPE_CHECKING:
     from raftkv.raft import Message
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.maintenance.defragment import Pausable
-    from raftkv.server.transport import Identity
-    from raftkv.storage.backend import Backend
+    from raftkv.server.transport.protocol import Identity
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

@@ -27,7 +27,7 @@ from raftkv.server.bootstrap.initial_cluster import Reply, ask_member
 from raftkv.server.errors import DataDirectoryMismatch
 from raftkv.server.transport.link import BACKOFF_MAX_S, PROBE_TIMEOUT_S, REJECTED_RETRY_S
 from raftkv.server.transport.transfers import MAX_MEMBERS
-from raftkv.state.membership import cluster_id
+from raftkv.state.membership.ids import cluster_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

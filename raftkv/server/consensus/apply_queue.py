@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.raft import Entry
 from raftkv.scheduler import Rank
-from raftkv.state.apply import measure_entry
+from raftkv.state.apply.batch import measure_entry
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.raft import Entry
 from raftkv.server.hooks import Hook
-from raftkv.state.apply import COPIES_OF_VALUE, Applied, LongApplied, batch_growth
+from raftkv.state.apply.applier import LongApplied
+from raftkv.state.apply.growth import COPIES_OF_VALUE, batch_growth
+from raftkv.state.apply.results import Applied
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
@@ -21,8 +23,8 @@ if TYPE_CHECKING:
     from raftkv.server.counters import Counters
     from raftkv.server.maintenance.quota import Quota
     from raftkv.server.maintenance.watch_catchup import WatchCatchUp
-    from raftkv.state.apply import Applier, Policy
-    from raftkv.storage.backend import Backend
+    from raftkv.state.apply.applier import Applier, Policy
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

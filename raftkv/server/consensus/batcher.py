@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from raftkv.raft import NOBODY, ProposalDropped
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES
 from raftkv.server.errors import ProposalLost
-from raftkv.state.apply import uncompressed_bytes
+from raftkv.state.apply.batch import uncompressed_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

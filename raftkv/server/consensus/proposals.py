@@ -12,17 +12,17 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from raftkv.observability.limit_hits import HITS, Limit
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.hooks import Hook
-from raftkv.state.apply import ITEM_BYTES, encode_batch
+from raftkv.state.apply.batch import ITEM_BYTES, encode_batch
 
 if TYPE_CHECKING:
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.slow_requests import SlowRequests
-    from raftkv.state.apply import Result
+    from raftkv.state.apply.results import Result
 
 
 class ErrorOf(Protocol):

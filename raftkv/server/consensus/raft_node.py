@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.proposals import Proposals
     from raftkv.server.consensus.reads import Reads
     from raftkv.server.lifecycle import Lifecycle
-    from raftkv.state.apply import Applier
+    from raftkv.state.apply.applier import Applier
 
 
 class RaftNode:

@@ -13,7 +13,7 @@ from raftkv.raft import MemoryStorage, Snapshot
 
 if TYPE_CHECKING:
     from raftkv.raft import ConfState, HardState, Index
-    from raftkv.state.apply import Applier
+    from raftkv.state.apply.applier import Applier
 
 MAX_KEPT_BYTES: Final = 64 << 20
 """Limit for applied entries; about 200,000 small writes."""

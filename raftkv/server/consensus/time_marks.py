@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import ProposalDropped
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.apply.batch import Kind, encode_batch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftkv.raft import RawNode
     from raftkv.server.consensus.proposals import Proposals
-    from raftkv.state.apply import Result
+    from raftkv.state.apply.results import Result
 
 MAX_CLOCK_BEHIND_S: Final = 300.0
 """If the stored times stay ahead of the clock for this long, they are assumed to be wrong rather than the clock."""

@@ -26,7 +26,7 @@ from raftkv.server.integrity.divergence import Subject
 from raftkv.server.integrity.hash_vote import REQUEST_TIMEOUT_S, Ballot, BallotRequest, poll
 from raftkv.server.lifecycle import wait_running
 from raftkv.server.transport.protocol import HASH_CONTENT
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 
 if TYPE_CHECKING:
     from raftkv.config.model import Config
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from raftkv.server.integrity.content_hashes import ContentHashes
     from raftkv.server.integrity.divergence import Divergence
     from raftkv.server.maintenance.compaction_hashes import CompactionHashes
-    from raftkv.server.transport import Links
+    from raftkv.server.transport.links import Links
 
 _log = logging.getLogger(__name__)
 

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.server.hooks import Hook
 from raftkv.state.apply.content_hash import hash_content
-from raftkv.storage.backend import TooManyPinsError
+from raftkv.storage.backend.errors import TooManyPinsError
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
     from raftkv.scheduler import Job, Scheduler, Task
     from raftkv.server.consensus.apply_queue import ApplyQueue
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

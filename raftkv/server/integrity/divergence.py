@@ -23,8 +23,10 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import CHECKSUMS_INTACT, Cause, Corrupt, Diverged, NodeError
 from raftkv.server.hooks import Hook
 from raftkv.server.integrity.hash_vote import Ballot, BallotRequest, Tally, fetch_state_hashes, poll, report_diverged
-from raftkv.state.apply import CORRUPT, Kind, first_difference
-from raftkv.storage.backend import CorruptionError
+from raftkv.state.apply.alarms import CORRUPT
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.state_hash import first_difference
+from raftkv.storage.backend.errors import CorruptionError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -32,9 +34,11 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.integrity.content_hashes import ContentHashes
     from raftkv.server.integrity.histories import Histories
-    from raftkv.server.transport import Links
     from raftkv.server.transport.link import Link
-    from raftkv.state.apply import Alarms, Applier, Result
+    from raftkv.server.transport.links import Links
+    from raftkv.state.apply.alarms import Alarms
+    from raftkv.state.apply.applier import Applier
+    from raftkv.state.apply.results import Result
 
 _log = logging.getLogger(__name__)
 

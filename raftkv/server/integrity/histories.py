@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.transport import Links
     from raftkv.server.transport.link import Link
-    from raftkv.state.apply import Applier
+    from raftkv.server.transport.links import Links
+    from raftkv.state.apply.applier import Applier
 
 _log = logging.getLogger(__name__)
 

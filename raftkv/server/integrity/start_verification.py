@@ -15,7 +15,7 @@ from raftkv.display import units
 from raftkv.errors import StartError
 from raftkv.server.conditions import Condition
 from raftkv.server.errors import Stopped, as_corrupt
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.system.systemd import notify
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from raftkv.server.conditions import Conditions
     from raftkv.server.lifecycle import Lifecycle
     from raftkv.server.maintenance.defragment import Pausable
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

@@ -14,14 +14,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply import Kind, Response, Result
-from raftkv.state.mvcc import CompactedError, times
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.errors import CompactedError
 
 if TYPE_CHECKING:
     from raftkv.config.model import AutoCompaction
     from raftkv.server.callbacks import Propose
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

@@ -12,9 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from raftkv.state.mvcc import HashResult, Store
+    from raftkv.state.mvcc.hashkv import HashResult
+    from raftkv.state.mvcc.store import Store
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend, ReadTxn
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import ReadTxn
 
 KEPT: Final = 10
 MAX_SUPERSEDED: Final = 3

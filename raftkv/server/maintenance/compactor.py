@@ -12,17 +12,17 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
 from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
-from raftkv.storage.backend import NoSpaceError
+from raftkv.storage.backend.errors import NoSpaceError
 
 if TYPE_CHECKING:
     from raftkv.scheduler import Job, Scheduler
     from raftkv.server.maintenance.quota import Quota
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

@@ -15,13 +15,14 @@ from contextlib import closing, contextmanager
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.server.errors import NodeError
 
 if TYPE_CHECKING:
     from raftkv.scheduler import Job, Scheduler
     from raftkv.steps import Steps
-    from raftkv.storage.backend import Backend, Defragmentation
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 
 _log = logging.getLogger(__name__)
 

@@ -16,17 +16,16 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.state.apply import COPIES_OF_VALUE, Kind, batch_growth
-from raftkv.state.apply.batch import requests_in
-from raftkv.state.apply.growth import PAGES_PER_REQUEST
-from raftkv.storage.backend import NoSpaceError
+from raftkv.state.apply.batch import Kind, requests_in
+from raftkv.state.apply.growth import COPIES_OF_VALUE, PAGES_PER_REQUEST, batch_growth
+from raftkv.storage.backend.errors import NoSpaceError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftkv.raft import Entry, RawNode
-    from raftkv.state.apply import Growth
-    from raftkv.storage.backend import Backend
+    from raftkv.state.apply.growth import Growth
+    from raftkv.storage.backend.backend import Backend
 
 AHEAD_BYTES: Final = 64 << 20
 """Blocks reserved ahead of the store. More than all requests that can be in the log when the disk fills up: those must

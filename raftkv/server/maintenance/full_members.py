@@ -17,8 +17,8 @@ from raftkv.raft import NOBODY
 
 if TYPE_CHECKING:
     from raftkv.raft import RawNode
-    from raftkv.state.apply import Applier
-    from raftkv.state.membership import Members
+    from raftkv.state.apply.applier import Applier
+    from raftkv.state.membership.members import Members
 
 REPORT_TIMEOUT_S: Final = 1.0
 REPORT_TTL_S: Final = 5.0

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
     from raftkv.config.model import AutoCompaction
     from raftkv.scheduler import Job, Scheduler
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

@@ -11,11 +11,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply import CORRUPT, Kind
+from raftkv.state.apply.alarms import CORRUPT
+from raftkv.state.apply.batch import Kind
 
 if TYPE_CHECKING:
-    from raftkv.state.apply import Alarms, Result
-    from raftkv.state.mvcc import Store
+    from raftkv.state.apply.alarms import Alarms
+    from raftkv.state.apply.results import Result
+    from raftkv.state.mvcc.store import Store
 
 _log = logging.getLogger(__name__)
 

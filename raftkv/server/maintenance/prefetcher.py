@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.storage.backend.caching import prefetch
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 COLD_BLOCKS: Final = 256
 """Blocks of 512 bytes that the event loop has read from disk within one tick."""

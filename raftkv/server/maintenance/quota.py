@@ -12,7 +12,7 @@ from raftkv.server.maintenance.disk_space import AHEAD_BYTES, DiskState
 
 if TYPE_CHECKING:
     from raftkv.server.maintenance.disk_space import DiskSpace
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 NEAR_BYTES: Final = 64 << 20
 """Further from the quota than this, neither free pages nor the cost of a batch are counted: a batch is far smaller."""

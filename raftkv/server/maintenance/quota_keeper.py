@@ -25,9 +25,10 @@ from raftkv.server.errors import NodeError
 from raftkv.server.maintenance.disk_space import AHEAD_BYTES
 from raftkv.server.maintenance.history_space import COUNT_PAUSE_S, HistoryMeter
 from raftkv.server.maintenance.quota import Allowance, Quota
-from raftkv.state.apply import Kind, Response, Result
-from raftkv.state.mvcc import CompactedError
-from raftkv.storage.backend import BackendError, NoSpaceError
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response, Result
+from raftkv.state.mvcc.errors import CompactedError
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.compactor import HELD_RETRY_S
-from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.device import PAGE_BYTES, find_bad_pages
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.scrub import Scrub
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from raftkv.scheduler import Job, Scheduler, Task
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

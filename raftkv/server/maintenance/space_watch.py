@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.maintenance.disk_space import DiskSpace, DiskState
 from raftkv.server.maintenance.quota import NEAR_BYTES, Quota
-from raftkv.state.apply import NOSPACE, Kind
+from raftkv.state.apply.alarms import NOSPACE
+from raftkv.state.apply.batch import Kind
 from raftkv.state.apply.quota import highest_cost
 
 if TYPE_CHECKING:
@@ -22,8 +23,9 @@ if TYPE_CHECKING:
     from raftkv.raft import Entry
     from raftkv.server.callbacks import Propose
     from raftkv.server.maintenance.full_members import FullMembers
-    from raftkv.state.apply import Alarms, Result
-    from raftkv.storage.backend import Backend
+    from raftkv.state.apply.alarms import Alarms
+    from raftkv.state.apply.results import Result
+    from raftkv.storage.backend.backend import Backend
 
 _log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ import logging
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.storage.wal import SEGMENT_BYTES
 from raftkv.system.remedies import FULL_ERRNOS
 
@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
     from raftkv.observability.histogram import Histogram
     from raftkv.server.maintenance.quota import Quota
-    from raftkv.storage.backend import Backend, Checkpoint
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.durability.store_checkpoint import Checkpoint
     from raftkv.storage.wal import Wal
 
 _log = logging.getLogger(__name__)

@@ -10,9 +10,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from raftkv.scheduler import Job, Scheduler
-    from raftkv.state.mvcc import Span
-    from raftkv.state.mvcc.watch import RevisionEvents, WatchHub
-    from raftkv.storage.backend import Backend
+    from raftkv.state.mvcc.long_writer import Span
+    from raftkv.state.mvcc.watch.events import RevisionEvents
+    from raftkv.state.mvcc.watch.hub import WatchHub
+    from raftkv.storage.backend.backend import Backend
 
 EVENTS_PER_STEP: Final = 500
 """A few milliseconds' work."""

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.checked_file import read_checked, write_checked
-from raftkv.server.transport import Callers, Identity
-from raftkv.server.transport.callers import new_secret
-from raftkv.state.membership import Member
-from raftkv.storage.backend import Meta, SchemaError
-from raftkv.storage.backend.integrity import salvage_table
-from raftkv.storage.backend.schema import unpack_u64
+from raftkv.server.transport.callers import Callers, new_secret
+from raftkv.server.transport.protocol import Identity
+from raftkv.state.membership.members import Member
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.integrity.check import salvage_table
+from raftkv.storage.backend.schema import Meta, unpack_u64
 from raftkv.system.member_paths import MemberPaths
 from raftkv.version import RAFTKV_VERSION
 

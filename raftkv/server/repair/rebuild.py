@@ -56,20 +56,13 @@ from raftkv.server.repair.survey import (
     verify_peer,
 )
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import Identity, fetch_snapshot
-from raftkv.server.transport.protocol import TEXT_OTHER_DATA, TEXT_REMOVED, TEXT_UNPROVEN, rejection_in
-from raftkv.server.transport.snapshot_fetch import Progress
-from raftkv.storage.backend import (
-    BackendError,
-    Expected,
-    NoSpaceError,
-    ReceivedSnapshot,
-    install,
-    last_applied,
-    resolve_received,
-)
-from raftkv.storage.backend.durability.datadir import make_directory
+from raftkv.server.transport.protocol import TEXT_OTHER_DATA, TEXT_REMOVED, TEXT_UNPROVEN, Identity, rejection_in
+from raftkv.server.transport.snapshot_fetch import Progress, fetch_snapshot
+from raftkv.storage.backend.durability.datadir import install, make_directory
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.integrity.last_commit import last_applied
 from raftkv.storage.backend.lmdb_file import DATA_NAME
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, resolve_received
 from raftkv.storage.upgrade import convert_file
 from raftkv.storage.wal import (
     LogPosition,
@@ -91,7 +84,7 @@ if TYPE_CHECKING:
 
     from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.state.salvage import Salvaged
+    from raftkv.state.salvage.choice import Salvaged
     from raftkv.storage.wal.remains import WalRemains
 
 _log = logging.getLogger(__name__)

@@ -25,18 +25,19 @@ from raftkv.server.errors import Cause, Corrupt, CorruptWal
 from raftkv.server.repair.marker import read_marker_of
 from raftkv.server.repair.salvage_decision import Decision, Facts, decide, distrust
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import Callers, protocol
-from raftkv.server.transport.callers import vouch
+from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import Callers, vouch
 from raftkv.server.transport.link import calling
-from raftkv.state.salvage import Copy, Gaps, Log, Wanted, committed_index, copies_of, salvage
+from raftkv.state.salvage.choice import salvage
 from raftkv.state.salvage.evidence import other_directory
-from raftkv.state.salvage.records import data_ids_in
-from raftkv.storage.backend import SCHEMA_VERSION, BackendError
+from raftkv.state.salvage.logs import Log, committed_index
+from raftkv.state.salvage.records import Copy, Gaps, Wanted, copies_of, data_ids_in
 from raftkv.storage.backend.durability.datadir import SALVAGE_DIR_NAME
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.backend.integrity.remains import remains_of_directory
 from raftkv.storage.backend.lmdb_file import DATA_NAME
-from raftkv.storage.backend.schema import pack_u64
+from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_u64
 from raftkv.storage.wal import WalError
 from raftkv.storage.wal.remains import WalRemains, read_remains
 from raftkv.system.remedies import remedy_for
@@ -48,7 +49,8 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.repair.rebuild import Rebuild
-    from raftkv.state.salvage import Losses, Salvaged
+    from raftkv.state.salvage.choice import Salvaged
+    from raftkv.state.salvage.replay import Losses
 
 _log = logging.getLogger(__name__)
 

@@ -43,10 +43,9 @@ from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.salvage_decision import Decision
 from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import Identity
-from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
-from raftkv.storage.backend import CorruptionError, NoSpaceError
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S, Identity
+from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
+from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.upgrade import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory

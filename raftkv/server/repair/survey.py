@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.transport import Identity
+    from raftkv.server.transport.protocol import Identity
 
 VERIFY_POLL_S: Final = 0.2
 VERIFY_TIMEOUT_S: Final = 900.0

@@ -27,16 +27,9 @@ from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.callbacks import settle
 from raftkv.server.errors import NodeError, RequestTimedOut, Stopped, TooManyRequests
-from raftkv.state.apply import Kind
-from raftkv.state.auth import (
-    NO_IDENTITY,
-    AuthFailed,
-    AuthNotEnabled,
-    AuthOldRevision,
-    Identity,
-    InvalidAuthToken,
-    PasswordlessUser,
-)
+from raftkv.state.apply.batch import Kind
+from raftkv.state.auth.errors import AuthFailed, AuthNotEnabled, AuthOldRevision, InvalidAuthToken, PasswordlessUser
+from raftkv.state.auth.identity import NO_IDENTITY, Identity
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
@@ -44,8 +37,9 @@ if TYPE_CHECKING:
     from raftkv.scheduler import Flow
     from raftkv.server.callbacks import Linearizable, Propose
     from raftkv.server.security.jwt_tokens import JwtTokens
-    from raftkv.state.apply import Applier, Result
-    from raftkv.state.auth import AuthStore
+    from raftkv.state.apply.applier import Applier
+    from raftkv.state.apply.results import Result
+    from raftkv.state.auth.store import AuthStore
 
 _log = logging.getLogger(__name__)
 

@@ -25,7 +25,8 @@ from raftkv.config.durations import parse_duration
 from raftkv.config.model import AuthToken
 from raftkv.errors import StartError
 from raftkv.server.errors import NodeError
-from raftkv.state.auth import Identity, InvalidAuthToken
+from raftkv.state.auth.errors import InvalidAuthToken
+from raftkv.state.auth.identity import Identity
 
 _log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from raftkv.observability.recent_latency import RecentLatency
-    from raftkv.server.transport import Links
-    from raftkv.state.mvcc import Store
+    from raftkv.server.transport.links import Links
+    from raftkv.state.mvcc.store import Store
 
 INTERVAL_S: Final = 5
 MAX_SAMPLES: Final = 3600 // INTERVAL_S

@@ -11,8 +11,8 @@ from raftkv.raft import NOBODY
 if TYPE_CHECKING:
     from raftkv.raft import RawNode, SoftState
     from raftkv.server.timeline.events import Events
-    from raftkv.state.apply import Alarms
-    from raftkv.state.membership import Member, Members
+    from raftkv.state.apply.alarms import Alarms
+    from raftkv.state.membership.members import Member, Members
 
 
 class Witness:

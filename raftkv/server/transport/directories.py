@@ -22,7 +22,7 @@ from raftkv.system.paths import sync_directory
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.state.membership import Members
+    from raftkv.state.membership.members import Members
 
 _log = logging.getLogger(__name__)
 

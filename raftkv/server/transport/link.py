@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.config.urls import Url
 from raftkv.observability.health.conditions import WITHOUT_DATA
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 from raftkv.pb import peer_pb2
 from raftkv.raft import MessageType
 from raftkv.rpc.causes import TEXT_NOT_SENT

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from raftkv.raft import Message
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport.protocol import Identity
-    from raftkv.state.membership import Member
+    from raftkv.state.membership.members import Member
 
 _log = logging.getLogger(__name__)
 

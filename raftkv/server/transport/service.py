@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.server.transport.callers import Callers
     from raftkv.server.transport.snapshot_server import SnapshotServer
-    from raftkv.state.membership import Members
+    from raftkv.state.membership.members import Members
 
 _log = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from raftkv.rpc.channel import Channel
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.protocol import CLOSE_COPY, OPEN_COPY, READ_COPY
-from raftkv.storage.backend import SCHEMA_VERSION
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls

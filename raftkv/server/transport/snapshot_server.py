@@ -21,12 +21,14 @@ from raftkv.rpc.codes import Code
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.server.whole_entries import when_whole
-from raftkv.storage.backend import SCHEMA_VERSION, BackendError, CorruptionError
+from raftkv.storage.backend.errors import BackendError, CorruptionError
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
     from raftkv.rpc.service import Call
-    from raftkv.storage.backend import Backend, SnapshotReader
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
 
 _log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.observability.metrics import new_histogram
+from raftkv.observability.metrics.tables import new_histogram
 
 MAX_MEMBERS: Final = 64
 """Further members are counted together under the id 0, because a caller can claim any id."""

@@ -13,14 +13,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from raftkv.pb import rpc_pb2
 from raftkv.state.apply.batch import AUTH_CHANGES, CLIENT_KINDS, QUOTA_CHANGES, Kind
 from raftkv.state.apply.txn import OPERATIONS_PER_STEP
-from raftkv.state.auth import PermissionDenied
+from raftkv.state.auth.errors import PermissionDenied
 from raftkv.steps import Steps, run_to_end
 
 if TYPE_CHECKING:
-    from raftkv.state.auth import AuthStore, Identity
+    from raftkv.state.auth.identity import Identity
     from raftkv.state.auth.permissions import KeyRanges, Permissions
-    from raftkv.state.lease import Lessor
-    from raftkv.storage.backend import ReadTxn
+    from raftkv.state.auth.store import AuthStore
+    from raftkv.state.lease.lessor import Lessor
+    from raftkv.storage.backend.handles import ReadTxn
 
 
 class Caller(NamedTuple):

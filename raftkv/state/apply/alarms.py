@@ -11,7 +11,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.storage.backend.schema import pack_alarm, unpack_alarm
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import ReadTxn, Tables, WriteTxn
+    from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+    from raftkv.storage.backend.schema import Tables
 
 NONE: Final = rpc_pb2.NONE
 NOSPACE: Final = rpc_pb2.NOSPACE

@@ -30,16 +30,19 @@ from raftkv.state.apply.results import Applied, Response, Result
 from raftkv.state.apply.state_hash import NO_EVENTS, RecentHashes, mix, sum_of
 from raftkv.state.apply.versions import Versions
 from raftkv.state.apply.work import OverBudget, WorkBudget
-from raftkv.state.auth import AuthError
-from raftkv.state.lease import LeaseError
-from raftkv.state.membership import MembershipError
-from raftkv.state.mvcc import LongWriter, MvccError, Span, Writer
+from raftkv.state.auth.errors import AuthError
+from raftkv.state.lease.errors import LeaseError
+from raftkv.state.membership.errors import MembershipError
+from raftkv.state.mvcc.errors import MvccError
 from raftkv.state.mvcc.jump import write_due
+from raftkv.state.mvcc.long_writer import LongWriter, Span
 from raftkv.state.mvcc.records import BYTES_PER_KEY
-from raftkv.state.mvcc.watch import RevisionEvents
+from raftkv.state.mvcc.watch.events import RevisionEvents
+from raftkv.state.mvcc.writer import Writer
 from raftkv.steps import Steps, run_to_end
-from raftkv.storage.backend import Meta, SchemaError
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import (
+    Meta,
     pack_consistent_index,
     pack_u64,
     read_lineage,
@@ -50,7 +53,8 @@ from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.state.apply.state_machines import StateMachines
-    from raftkv.storage.backend import Backend, WriteTxn
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import WriteTxn
 
 REJECTIONS: Final = (ApplyError, MvccError, LeaseError, MembershipError, AuthError, ResponseTooLarge)
 """Errors that are results; the last one is local. Any other error in a handler stops the member."""

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import rpc_pb2
 from raftkv.state.apply.batch import Kind
-from raftkv.state.auth import AuthStore, PasswordlessUser, PermissionNotGiven
+from raftkv.state.auth.errors import PasswordlessUser, PermissionNotGiven
+from raftkv.state.auth.store import AuthStore
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import WriteTxn
+    from raftkv.storage.backend.handles import WriteTxn
 
 AuthChange: TypeAlias = "Callable[[AuthStore, WriteTxn, bytes], None]"
 """Raises AuthError, in which case nothing changes."""

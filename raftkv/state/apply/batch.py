@@ -24,7 +24,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType
 from raftkv.state.apply.compressed_request import compress_request, restore_request
 from raftkv.state.apply.errors import MalformedEntry
-from raftkv.state.auth import Identity
+from raftkv.state.auth.identity import Identity
 from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, CompressedTail
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from raftkv.state.mvcc.compression import (
     compress_tail,
     decompress_tail,
 )
-from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.errors import SchemaError
 
 _HEAD: Final = Struct(">IIII")
 _VALUE_TAG: Final = b"\x12"

@@ -15,16 +15,17 @@ from contextlib import closing
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, newer_than, older_kv
 from raftkv.state.mvcc.userkeys import FIRST_KEY, key_work, walk
-from raftkv.storage.backend import Meta
-from raftkv.storage.backend.schema import CURRENT_HEADER, U64, unpack_lease
+from raftkv.storage.backend.schema import CURRENT_HEADER, U64, Meta, unpack_lease
 
 if TYPE_CHECKING:
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend, ReadTxn, Tables
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import ReadTxn
+    from raftkv.storage.backend.schema import Tables
 
 RECORDS_PER_STEP: Final = 1000
 """They take about 3 ms."""

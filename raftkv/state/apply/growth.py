@@ -22,9 +22,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from raftkv.raft import Entry
-    from raftkv.state.lease import Lessor
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend, ReadTxn
+    from raftkv.state.lease.lessor import Lessor
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import ReadTxn
 
 COPIES_OF_VALUE: Final = 2
 """Space for a value, relative to its size. Each value is stored once, but a large one can waste as much at the end of

@@ -24,14 +24,14 @@ from raftkv.state.apply.prefix_quotas import Tally, remove_quota, set_quota
 from raftkv.state.apply.quota import needs_quota
 from raftkv.state.apply.results import Response
 from raftkv.state.apply.work import VALUE_WORK
-from raftkv.state.auth import UserEmpty
-from raftkv.state.lease import LeaseNotFound, NotPrimaryLessor
+from raftkv.state.auth.errors import UserEmpty
+from raftkv.state.lease.errors import LeaseNotFound, NotPrimaryLessor
 from raftkv.state.mvcc import times
 from raftkv.state.mvcc.jump import write_due
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.steps import Steps, run_to_end
-from raftkv.storage.backend import NoSpaceError
+from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.storage.backend.schema import KEY_CHUNK
 
 if TYPE_CHECKING:
@@ -41,12 +41,14 @@ if TYPE_CHECKING:
     from raftkv.state.apply.responder import Responder
     from raftkv.state.apply.versions import Versions
     from raftkv.state.apply.work import WorkBudget
-    from raftkv.state.auth import AuthStore
-    from raftkv.state.lease import Lessor
-    from raftkv.state.membership import Members
-    from raftkv.state.mvcc import Store, Writer
+    from raftkv.state.auth.store import AuthStore
+    from raftkv.state.lease.lessor import Lessor
+    from raftkv.state.membership.members import Members
     from raftkv.state.mvcc.prefix_quotas import PrefixQuotas
-    from raftkv.storage.backend import Backend, WriteTxn
+    from raftkv.state.mvcc.store import Store
+    from raftkv.state.mvcc.writer import Writer
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import WriteTxn
 
 _REJECTED_WHEN_CORRUPT: Final = frozenset(
     {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.COMPACT, Kind.LEASE_GRANT, Kind.LEASE_REVOKE, Kind.LEASE_EXPIRE}

@@ -15,11 +15,12 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadConfChange, ConfChange, ConfChangeSingle, ConfChangeType, decode_conf_change
 from raftkv.raft.confchange import apply_change
 from raftkv.state.apply.errors import MalformedEntry
-from raftkv.state.membership import ImpossibleChange, Member, Members, TooManyLearners
+from raftkv.state.membership.errors import ImpossibleChange, TooManyLearners
+from raftkv.state.membership.members import Member, Members
 
 if TYPE_CHECKING:
     from raftkv.raft import ConfState
-    from raftkv.storage.backend import WriteTxn
+    from raftkv.storage.backend.handles import WriteTxn
 
 MemberChange = peer_pb2.MemberChange
 

@@ -14,16 +14,16 @@ from raftkv.state.apply.growth import PAGES_PER_REQUEST, batch_growth
 from raftkv.state.apply.lineage import Lineage
 from raftkv.state.apply.state_machines import StateMachines
 from raftkv.state.mvcc.compaction import EVENTS_PER_STEP, PAGES_PER_EVENT
-from raftkv.storage.backend import Meta, NoSpaceError
-from raftkv.storage.backend.schema import pack_u64
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.schema import Meta, pack_u64
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from raftkv.raft import Entry
     from raftkv.state.apply.results import Applied
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
 
 RECLAIM_BYTES: Final = 8 << 20
 """Space is reclaimed after this much was reserved for new values. That takes an fsync, so not after every entry."""

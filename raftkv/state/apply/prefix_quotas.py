@@ -32,9 +32,9 @@ from raftkv.state.mvcc.watch.range_index import Interval, prefix_end
 if TYPE_CHECKING:
     from raftkv.state.apply.txn import Operation
     from raftkv.state.apply.work import WorkBudget
-    from raftkv.state.mvcc import Store
+    from raftkv.state.mvcc.store import Store
     from raftkv.steps import Steps
-    from raftkv.storage.backend import WriteTxn
+    from raftkv.storage.backend.handles import WriteTxn
 
 STEP_WORK: int = 500
 """Work between two yields: a few milliseconds."""

@@ -13,17 +13,18 @@ from raftkv.state.apply.errors import TooManyRanges
 from raftkv.state.apply.responder import UNLIMITED
 from raftkv.state.apply.response_size import Repeats
 from raftkv.state.apply.txn import Snapshot, choose
-from raftkv.state.mvcc import MvccError, RangeQuery, RangeScan
-from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
+from raftkv.state.mvcc.errors import MvccError
+from raftkv.state.mvcc.query import RangeQuery
+from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP, RangeScan
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from raftkv.pb import rpc_pb2
-    from raftkv.state.mvcc import Store
+    from raftkv.state.mvcc.store import Store
     from raftkv.steps import Steps
-    from raftkv.storage.backend import ReadTxn
+    from raftkv.storage.backend.handles import ReadTxn
 
 SCANS_PER_STEP: Final = 8
 """Maximum ranges that one step reads, not counting single keys."""

@@ -13,18 +13,19 @@ from typing import TYPE_CHECKING, Final
 from raftkv.pb import rpc_pb2
 from raftkv.state.apply.errors import TooManyRanges
 from raftkv.state.apply.txn import OPERATIONS_PER_STEP
-from raftkv.state.mvcc import MvccError, RangeQuery
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.compression import decompress_event, event_bytes
+from raftkv.state.mvcc.errors import MvccError
 from raftkv.state.mvcc.live_walk import walk_live, walk_overhead
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, newer_than, older_stored, stored_at
 from raftkv.state.mvcc.userkeys import get_record, key_work
 from raftkv.storage.backend.schema import REVISION_BYTES
 
 if TYPE_CHECKING:
-    from raftkv.state.mvcc import Store
+    from raftkv.state.mvcc.store import Store
     from raftkv.steps import Steps
-    from raftkv.storage.backend import ReadTxn
+    from raftkv.storage.backend.handles import ReadTxn
 
 _KEY_VALUE_BYTES: Final = 48
 """What a KeyValue in a response has at most besides its key and value."""

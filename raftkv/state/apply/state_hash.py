@@ -29,7 +29,7 @@ from raftkv.state.apply.errors import ResponseTooLarge
 from raftkv.state.apply.results import Response, Result
 
 if TYPE_CHECKING:
-    from raftkv.state.mvcc.watch import RevisionEvents
+    from raftkv.state.mvcc.watch.events import RevisionEvents
 
 _MIX: Final = Struct(">QQQQII")
 _HASH_BYTES: Final = 8

@@ -7,14 +7,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv.state.apply.alarms import Alarms
 from raftkv.state.apply.growth import reserve_record
-from raftkv.state.auth import AuthStore
-from raftkv.state.lease import Lessor
-from raftkv.state.membership import Members
+from raftkv.state.auth.store import AuthStore
+from raftkv.state.lease.lessor import Lessor
+from raftkv.state.membership.members import Members
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend, ReadTxn
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.backend import Backend
+    from raftkv.storage.backend.handles import ReadTxn
 
 
 class StateMachines(NamedTuple):

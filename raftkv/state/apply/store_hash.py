@@ -21,12 +21,12 @@ import google_crc32c
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.records import HEADER_BYTES, is_live
 from raftkv.state.mvcc.userkeys import walk
-from raftkv.storage.backend import Meta
-from raftkv.storage.backend.schema import REVISION_BYTES, U64
+from raftkv.storage.backend.schema import REVISION_BYTES, U64, Meta
 
 if TYPE_CHECKING:
     from raftkv.steps import Steps
-    from raftkv.storage.backend import ReadTxn, Tables
+    from raftkv.storage.backend.handles import ReadTxn
+    from raftkv.storage.backend.schema import Tables
 
 RECORDS_PER_STEP: Final = 2000
 """Maximum records per step. They take a few milliseconds."""

@@ -17,17 +17,20 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from raftkv.pb import responses, rpc_pb2
-from raftkv.state.lease import LeaseNotFound
-from raftkv.state.mvcc import KeyNotFoundError, KeyState, RangeQuery
+from raftkv.state.lease.errors import LeaseNotFound
+from raftkv.state.mvcc.codec import KeyState
+from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.live_walk import walk_overhead
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.userkeys import key_work
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.state.apply.responder import Responder
-    from raftkv.state.lease import Lessor
-    from raftkv.state.mvcc import Store, Writer
-    from raftkv.storage.backend import ReadTxn
+    from raftkv.state.lease.lessor import Lessor
+    from raftkv.state.mvcc.store import Store
+    from raftkv.state.mvcc.writer import Writer
+    from raftkv.storage.backend.handles import ReadTxn
 
 # Looking these up in the message class would cost as much as the comparison.
 _VERSION: Final[int] = rpc_pb2.Compare.VERSION

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from raftkv.state.mvcc.prefix_quotas import delete_quotas
-from raftkv.storage.backend import Meta
+from raftkv.storage.backend.schema import Meta
 from raftkv.version import FIRST_CLUSTER_VERSION, QUOTAS_VERSION, version_parts
 
 if TYPE_CHECKING:
-    from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import ReadTxn, WriteTxn
+    from raftkv.state.mvcc.store import Store
+    from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 
 
 class Versions:

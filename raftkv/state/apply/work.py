@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.state.apply.response_size import newest_bytes
 from raftkv.state.apply.txn import OPERATIONS_PER_STEP, needs_value
-from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc.live_walk import walk_live
-from raftkv.state.mvcc.query import interval
+from raftkv.state.mvcc.query import RangeQuery, interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY, size_work
 from raftkv.state.mvcc.userkeys import walk
 
@@ -16,9 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.pb import rpc_pb2
-    from raftkv.state.mvcc import Store
+    from raftkv.state.mvcc.store import Store
     from raftkv.steps import Steps
-    from raftkv.storage.backend import ReadTxn
+    from raftkv.storage.backend.handles import ReadTxn
 
 MEASURED_WORK: Final = 200
 """Without a limit, sizes are measured up to this work, which is enough to end a step."""

@@ -21,7 +21,7 @@ from raftkv.state.etcdfiles import buckets
 from raftkv.state.etcdfiles.bbolt.layout import BboltError
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader, Bucket
 from raftkv.state.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE, U64
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from raftkv.storage.backend.errors import CorruptionError
 
 NEWEST: Final = (3, 7)

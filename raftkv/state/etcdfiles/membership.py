@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from raftkv.pb.etcdfiles_pb2 import ConfChange, Entry
 from raftkv.state.etcdfiles.database import parse_member
 from raftkv.state.etcdfiles.wal import USE_SNAPSHOT, EtcdLog
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from raftkv.storage.backend.errors import CorruptionError
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.storage.backend.snapshot.child_process import start_child, wait_for_child
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import SnapshotReader
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
 
 FORMAT_KEY: Final = "raftkv-snapshot-format"
 """Metadata of a Snapshot call: which of these formats the client wants."""

@@ -19,13 +19,14 @@ from raftkv.state.membership.errors import (
     MemberRemoved,
     PeerURLExists,
 )
-from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import pack_u64, unpack_u64
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from raftkv.storage.backend import ReadTxn, Tables, WriteTxn
+    from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+    from raftkv.storage.backend.schema import Tables
 
 
 @dataclass(frozen=True, slots=True)

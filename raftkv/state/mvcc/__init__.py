@@ -14,32 +14,3 @@ Read in this order:
     userkeys.py, codec.py, compression.py   how keys, values and events are stored
     watch/            watches
 """
-
-from raftkv.state.mvcc.codec import KeyState
-from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError, MvccError
-from raftkv.state.mvcc.hashkv import HashResult
-from raftkv.state.mvcc.long_writer import LongWriter, Span
-from raftkv.state.mvcc.pages import RangePages
-from raftkv.state.mvcc.query import Filters, RangeQuery
-from raftkv.state.mvcc.scan import RangeResult, RangeScan
-from raftkv.state.mvcc.store import Store
-from raftkv.state.mvcc.writer import Change, Writer
-
-__all__ = [
-    "Change",
-    "CompactedError",
-    "Filters",
-    "FutureRevisionError",
-    "HashResult",
-    "KeyNotFoundError",
-    "KeyState",
-    "LongWriter",
-    "MvccError",
-    "RangePages",
-    "RangeQuery",
-    "RangeResult",
-    "RangeScan",
-    "Span",
-    "Store",
-    "Writer",
-]

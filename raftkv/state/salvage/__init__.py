@@ -10,10 +10,3 @@
 
 The sources are only read. docs/internals/design.md has the reasoning.
 """
-
-from raftkv.state.salvage.choice import Salvaged, salvage
-from raftkv.state.salvage.logs import Log, committed_index
-from raftkv.state.salvage.records import Copy, Gaps, Wanted, copies_of
-from raftkv.state.salvage.replay import Losses
-
-__all__ = ["Copy", "Gaps", "Log", "Losses", "Salvaged", "Wanted", "committed_index", "copies_of", "salvage"]

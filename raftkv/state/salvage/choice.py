@@ -9,12 +9,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.apply.offline import load_applier
-from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.store import Store
 from raftkv.state.salvage.build import build
 from raftkv.state.salvage.records import copies_of
 from raftkv.state.salvage.replay import Losses, Replay
-from raftkv.storage.backend import Backend, Meta, install
-from raftkv.storage.backend.schema import pack_u64
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.schema import Meta, pack_u64
 
 if TYPE_CHECKING:
     from raftkv.state.salvage.logs import Log

@@ -16,7 +16,7 @@ from raftkv.raft import EntryType
 from raftkv.state.apply.batch import HEAD_BYTES
 from raftkv.state.apply.lineage import Lineage
 from raftkv.state.mvcc.compression import decompress_event
-from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import Meta, read_lineage, unpack_revision
 
 if TYPE_CHECKING:

@@ -13,15 +13,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import load_applier
-from raftkv.state.mvcc import Store, Writer
 from raftkv.state.mvcc.codec import KeyState
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.writer import Writer
 from raftkv.state.salvage.choice import salvage_one
-from raftkv.storage.backend import Backend
+from raftkv.storage.backend.backend import Backend
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.state.apply import StateMachines
+    from raftkv.state.apply.state_machines import StateMachines
     from raftkv.state.salvage.choice import Salvaged
     from raftkv.state.salvage.logs import Log
     from raftkv.state.salvage.records import Gaps

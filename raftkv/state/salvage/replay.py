@@ -16,22 +16,30 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryType
-from raftkv.state.apply import HASHED_RESPONSES, LOCAL_RESPONSES, Kind, MalformedEntry, decode_batch, encode_batch
-from raftkv.state.apply.batch import decode_as_user, requests_in
+from raftkv.state.apply.batch import (
+    HASHED_RESPONSES,
+    LOCAL_RESPONSES,
+    Kind,
+    decode_as_user,
+    decode_batch,
+    encode_batch,
+    requests_in,
+)
+from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.apply.offline import apply_offline
 from raftkv.state.apply.txn import needs_value
-from raftkv.state.lease import LeaseNotFound
+from raftkv.state.lease.errors import LeaseNotFound
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.userkeys import get_record
-from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import CURRENT_HEADER
 
 if TYPE_CHECKING:
-    from raftkv.state.apply import Applier
+    from raftkv.state.apply.applier import Applier
     from raftkv.state.salvage.build import Built
     from raftkv.state.salvage.logs import Log
     from raftkv.state.salvage.records import Gaps
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 _ALL_KEYS: Final = (b"\0", b"\0")
 

@@ -18,16 +18,14 @@ from typing import Final
 
 from raftkv.display import units
 from raftkv.observability.progress_log import ProgressLog
-from raftkv.storage.backend import SCHEMA_VERSION, BackendError, CorruptionError, NoSpaceError, Tables, install
 from raftkv.storage.backend.checksums import EVENT_TRAILER_BYTES, Mismatch
-from raftkv.storage.backend.durability.datadir import TMP_NAME, remove_leftovers
-from raftkv.storage.backend.errors import REBUILD
+from raftkv.storage.backend.durability.datadir import TMP_NAME, install, remove_leftovers
+from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.header import VERSION_KEY
-from raftkv.storage.backend.integrity import check_file, check_store
-from raftkv.storage.backend.integrity.check import next_store
+from raftkv.storage.backend.integrity.check import check_file, check_store, next_store
 from raftkv.storage.backend.integrity.pages import PageWalk
 from raftkv.storage.backend.lmdb_file import MetaPages, count_free_pages, read_metas
-from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, LIVE
+from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, LIVE, SCHEMA_VERSION, Tables
 from raftkv.storage.backend.snapshot.new_store import RESERVED_BYTES, NewStore
 from raftkv.storage.backend.table import Record
 

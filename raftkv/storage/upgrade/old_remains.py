@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv.storage.backend import SCHEMA_VERSION
 from raftkv.storage.backend.checksums import UNKNOWN_PREVIOUS
 from raftkv.storage.backend.integrity.leaves import Leaves
 from raftkv.storage.backend.integrity.remains import Found, Remains
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.table import Record
 
 

@@ -7,13 +7,12 @@ from pathlib import Path
 
 import lmdb
 
-from raftkv.storage.backend import CorruptionError, Table, Tables
 from raftkv.storage.backend.environment import open_db
-from raftkv.storage.backend.errors import OldFormatError
-from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES
+from raftkv.storage.backend.errors import CorruptionError, OldFormatError
+from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, Tables
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER
-from raftkv.storage.backend.table import Events, History
+from raftkv.storage.backend.table import Events, History, Table
 
 
 def open_saved(path: Path) -> SavedStore:

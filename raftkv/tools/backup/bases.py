@@ -10,9 +10,10 @@ from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
 
 from raftkv.state.apply.lineage import Lineage, TermStart
-from raftkv.state.mvcc import Store, times
-from raftkv.storage.backend import CorruptionError, Meta
-from raftkv.storage.backend.schema import unpack_u64
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.store import Store
+from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.schema import Meta, unpack_u64
 from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_chunks
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
 from raftkv.storage.upgrade import open_saved

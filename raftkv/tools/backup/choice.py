@@ -6,7 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from raftkv.display.units import counted
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.encryption import EncryptionError
 from raftkv.tools.backup.catalog import last_states, restorable
 from raftkv.tools.backup.errors import BackupError

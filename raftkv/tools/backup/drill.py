@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.snapshot.child_process import start_child, wait_for_child
 from raftkv.storage.encryption import EncryptionError, Identities
 from raftkv.system.scratch import scratch_directory

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import Final
 
-from raftkv.observability.metrics import CONTENT_TYPE, Exposition, Reader
+from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
 from raftkv.observability.metrics.family import counter, gauge
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.listener import Listener

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 from raftkv.client import Code, Refused
 from raftkv.raft import EntryType
 from raftkv.raft.codec import decode_entries
-from raftkv.state.apply import MalformedEntry, decode_batch
+from raftkv.state.apply.batch import decode_batch
+from raftkv.state.apply.errors import MalformedEntry
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator

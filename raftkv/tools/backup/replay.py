@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import WireError, decode_entries
-from raftkv.state.apply import Kind, count_requests, decode_batch, encode_batch
+from raftkv.state.apply.batch import Kind, count_requests, decode_batch, encode_batch
 from raftkv.state.apply.offline import apply_offline, commit_offline, leave_history, load_applier, reclaim
-from raftkv.state.mvcc import Store, times
-from raftkv.storage.backend import Backend
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.store import Store
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
 from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.system.paths import sync_directory
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftkv.pb import backup_pb2
-    from raftkv.state.apply import Result
+    from raftkv.state.apply.results import Result
     from raftkv.tools.backup.catalog import Base, Generation, LogName
     from raftkv.tools.backup.targets import Target
 

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.client import Code, EtcdError, PermissionDenied, Refused
 from raftkv.raft.codec import WireError, decode_entries
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.bases import describe, encrypted, read_back, take_store

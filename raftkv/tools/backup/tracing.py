@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from raftkv.raft.codec import WireError, decode_entries
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import bases, logfile

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from raftkv.errors import StartError
 from raftkv.server.repair.marker import read_marker
-from raftkv.storage.backend import SCHEMA_VERSION, CorruptionError
-from raftkv.storage.backend.errors import NewerFormatError
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.errors import CorruptionError, NewerFormatError
+from raftkv.storage.backend.integrity.check import check_directory
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot, verify_snapshot
 from raftkv.storage.wal import WalCorruptError, WalFormatError, WalMetadataError, WalMissingError, verify
@@ -22,7 +22,7 @@ from raftkv.system.paths import is_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend.integrity import Checked
+    from raftkv.storage.backend.integrity.check import Checked
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
 Status = Literal["verified", "unverified", "corrupt"]

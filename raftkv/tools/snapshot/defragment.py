@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.storage.backend import Backend
+from raftkv.storage.backend.backend import Backend
 from raftkv.system.member_paths import MemberPaths
 from raftkv.tools.snapshot.ownership import keeping_owner
 from raftkv.tools.snapshot.save import stopped_member

@@ -21,12 +21,12 @@ from raftkv.pb import etcdfiles_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Entry
 from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_as_user, encode_batch
 from raftkv.state.apply.offline import apply_offline, load_applier, reclaim
-from raftkv.state.auth import Identity
+from raftkv.state.auth.identity import Identity
 from raftkv.state.lease.ttl import granted_ttl_s
-from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.store import Store
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend.backend import Backend
 
 _BATCH_BYTES: Final = 4 << 20
 """The size of the entries that are applied in one batch."""

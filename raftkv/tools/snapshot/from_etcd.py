@@ -17,18 +17,20 @@ from google.protobuf.message import DecodeError
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.state.apply.errors import MalformedEntry
-from raftkv.state.auth import AuthStore
+from raftkv.state.auth.store import AuthStore
 from raftkv.state.etcdfiles.bbolt.reader import is_bbolt
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.directory import EtcdDirectory, locked_database
 from raftkv.state.etcdfiles.recognition import DATABASE, is_etcd_directory
-from raftkv.state.lease import Lessor
-from raftkv.state.mvcc import Store
+from raftkv.state.lease.lessor import Lessor
+from raftkv.state.mvcc.store import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend, CorruptionError, Meta, install
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.lmdb_file import MAX_PAGE_BYTES
-from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.schema import Meta, pack_consistent_index, pack_u64
 from raftkv.storage.backend.snapshot.received import claim_store
 from raftkv.storage.backend.snapshot.snapshot_file import DIGEST_BYTES, SnapshotFile, ends_with_digest, verify_snapshot
 from raftkv.system.paths import is_directory

@@ -38,8 +38,8 @@ from raftkv.state.etcdfiles.recognition import (
     is_etcd_directory,
     is_etcd_log,
 )
-from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.durability.datadir import make_directory
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.wal import Wal, WalError, WalFullError
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, files_with_suffix, is_file, sync_directory
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.config.model import Config
-    from raftkv.state.membership import Member
+    from raftkv.state.membership.members import Member
 
 _log = logging.getLogger(__name__)
 

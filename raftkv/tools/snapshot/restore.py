@@ -28,21 +28,16 @@ from raftkv.errors import StartError
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids, write_initial_cluster
 from raftkv.server.bootstrap.initial_cluster import GENESIS, static_initial_cluster
-from raftkv.state.apply import Response
+from raftkv.state.apply.results import Response
 from raftkv.state.apply.state_hash import NO_EVENTS, mix
-from raftkv.state.mvcc import Store
 from raftkv.state.mvcc.jump import write_due
-from raftkv.storage.backend import (
-    Backend,
-    CorruptionError,
-    Expected,
-    Meta,
-    ReceivedSnapshot,
-    forget_commits,
-    install,
-)
-from raftkv.storage.backend.durability.datadir import make_directory
-from raftkv.storage.backend.schema import pack_u64, unpack_u64
+from raftkv.state.mvcc.store import Store
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install, make_directory
+from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.integrity.last_commit import forget_commits
+from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_chunks
 from raftkv.storage.upgrade import convert_file, open_saved
@@ -58,8 +53,8 @@ if TYPE_CHECKING:
 
     from raftkv.config.model import Config
     from raftkv.server.bootstrap.initial_cluster import InitialCluster
-    from raftkv.state.membership import Member
-    from raftkv.storage.backend import WriteTxn
+    from raftkv.state.membership.members import Member
+    from raftkv.storage.backend.handles import WriteTxn
     from raftkv.storage.backend.snapshot.saved_store import StoreInfo
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
 

@@ -12,17 +12,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import leave_history, load_applier
-from raftkv.state.auth import ROOT
-from raftkv.state.mvcc import Store, Writer
+from raftkv.state.auth.store import ROOT
 from raftkv.state.mvcc.prefix_quotas import UNCOUNTED_USAGE, load_quotas
-from raftkv.state.salvage import Gaps, Losses, salvage
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.writer import Writer
+from raftkv.state.salvage.choice import salvage
 from raftkv.state.salvage.merge import merge
-from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
+from raftkv.state.salvage.records import Gaps
+from raftkv.state.salvage.replay import Losses
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta
 from raftkv.tools.snapshot.salvage_sources import Source, check_order, combine, open_source
 from raftkv.tools.snapshot.save import save_store
 
 if TYPE_CHECKING:
-    from raftkv.state.apply import StateMachines
+    from raftkv.state.apply.state_machines import StateMachines
     from raftkv.state.salvage.logs import Log
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 

@@ -14,14 +14,14 @@ from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.errors import Cause, Corrupt
 from raftkv.server.repair.identity import read_identity
 from raftkv.server.repair.marker import read_marker_of
-from raftkv.state.salvage import Gaps, Wanted, committed_index, copies_of
 from raftkv.state.salvage.evidence import Mismatch, Part, find_mismatch
-from raftkv.state.salvage.logs import MemberLog, join_logs, valid_entries
-from raftkv.storage.backend import SCHEMA_VERSION, CorruptionError, Meta
+from raftkv.state.salvage.logs import MemberLog, committed_index, join_logs, valid_entries
+from raftkv.state.salvage.records import Gaps, Wanted, copies_of
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME, read_checkpoint
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.integrity.remains import remains_of_directory, remains_of_file
 from raftkv.storage.backend.lmdb_file import DATA_NAME
-from raftkv.storage.backend.schema import unpack_u64
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, unpack_u64
 from raftkv.storage.upgrade import in_own_format
 from raftkv.storage.wal import salvage_metadata
 from raftkv.storage.wal.remains import WalRemains, read_remains
@@ -31,7 +31,7 @@ from raftkv.tools.snapshot.check import kept_stopped
 from raftkv.tools.snapshot.from_etcd import is_of_etcd
 
 if TYPE_CHECKING:
-    from raftkv.state.salvage import Log
+    from raftkv.state.salvage.logs import Log
 
 
 class Source(NamedTuple):

@@ -31,9 +31,12 @@ from raftkv.state.etcdfiles.snapshot import (
     SnapshotProcess,
 )
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
-from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.store import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend, BackendError, Meta, NoSpaceError, install
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
 from raftkv.storage.upgrade import open_saved
@@ -47,7 +50,7 @@ if TYPE_CHECKING:
 
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.state.mvcc.hashkv import HashResult
-    from raftkv.storage.backend import SnapshotReader
+    from raftkv.storage.backend.snapshot.reader import SnapshotReader
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
     from raftkv.storage.encryption import Recipients
 

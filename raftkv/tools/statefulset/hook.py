@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from raftkv.client import PermissionDenied
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
-from raftkv.state.membership import cluster_id, member_id
+from raftkv.state.membership.ids import cluster_id, member_id
 from raftkv.tools.statefulset.plan import (
     Blind,
     NotYet,

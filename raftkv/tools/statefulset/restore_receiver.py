@@ -29,9 +29,10 @@ from raftkv.rpc.service import Service
 from raftkv.server.repair.identity import wal_location
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.security.tls import load_tls
-from raftkv.server.transport import Callers, protocol
-from raftkv.storage.backend import BackendError
+from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import Callers
 from raftkv.storage.backend.durability.datadir import make_directory
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.wal import WalError
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import sync_directory

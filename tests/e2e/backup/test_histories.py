@@ -18,7 +18,7 @@ from raftkv.errors import StartError, UsageError
 from raftkv.pb import backup_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import encode_entries
-from raftkv.state.apply import encode_batch
+from raftkv.state.apply.batch import encode_batch
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, restorable
 from raftkv.tools.backup.errors import BackupError, CorruptBackup

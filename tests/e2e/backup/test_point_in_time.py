@@ -15,8 +15,9 @@ from raftkv.client import Client
 from raftkv.pb import backup_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import decode_entries, encode_entries
-from raftkv.state.apply import Kind, encode_batch
-from raftkv.storage.backend import Backend, Meta
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.catalog import read_restorable

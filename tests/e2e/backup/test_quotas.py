@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, Refused
-from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.store import Store
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.support.backup_service import Backup
 from tests.support.quotas import set_quota

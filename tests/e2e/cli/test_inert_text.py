@@ -16,7 +16,7 @@ import raftkv
 from raftkv.client import EtcdError
 from raftkv.display.escape import _CONTROLS, visible, visible_json
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter
-from raftkv.observability.metrics import Exposition
+from raftkv.observability.metrics.exposition import Exposition
 from raftkv.observability.metrics.family import gauge
 from raftkv.testing import Server
 from tests.support import processes

@@ -22,7 +22,7 @@ from raftkv.cli.framework.connection import GLOBAL, with_environment
 from raftkv.cli.main import run
 from raftkv.errors import StartError
 from raftkv.state.etcdfiles.bbolt.writer import file_start
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from raftkv.testing import Cluster
 from raftkv.tools.backup.replay import Replayed
 from raftkv.tools.backup.verify import Verified

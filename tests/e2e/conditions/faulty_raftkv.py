@@ -15,14 +15,15 @@ from raftkv import daemon
 from raftkv.__main__ import main
 from raftkv.api.grpc import kv
 from raftkv.observability.metrics import process
-from raftkv.server import Node
 from raftkv.server.cluster.leadership import Leadership
 from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.server.errors import Corrupt
 from raftkv.server.maintenance.lost_history import LostHistory
+from raftkv.server.node import Node
 from raftkv.server.repair.rebuild import Rebuild
 from raftkv.state.mvcc.writer import Writer
-from raftkv.storage.backend import Backend, device
+from raftkv.storage.backend import device
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.snapshot import child_process, verification
 
 FILE = Path(sys.argv.pop(1))

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 import yaml
 
-from raftkv.observability.metrics import BY_NAME
 from raftkv.observability.metrics.family import Kind
+from raftkv.observability.metrics.tables import BY_NAME
 from raftkv.system.launcher.process import Process
 from raftkv.tools.backup.health import _FAMILIES as OF_BACKUPS
 from tests.support.patience import PATIENCE_S

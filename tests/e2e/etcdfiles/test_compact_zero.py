@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from raftkv.client import Client
-from raftkv.server import boot
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.tools.snapshot.in_place import convert_in_place
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status

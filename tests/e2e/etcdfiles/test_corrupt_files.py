@@ -12,7 +12,7 @@ from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.directory import EtcdDirectory
-from raftkv.storage.backend import BackendError, CorruptionError
+from raftkv.storage.backend.errors import BackendError, CorruptionError
 from tests.e2e.etcdfiles.support import EtcdFiles, copied
 
 SEEDS = 120

@@ -29,7 +29,7 @@ from raftkv.pb.etcdfiles_pb2 import (
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.wal import EtcdLog
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.tools.snapshot.restore import restore
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings
 from tests.support.stopped_member import booted

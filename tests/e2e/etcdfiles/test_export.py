@@ -13,8 +13,10 @@ from raftkv.raft import ConfState
 from raftkv.raft.codec import encode_conf_state
 from raftkv.state.etcdfiles.export import etcd_buckets
 from raftkv.state.membership.members import Member
-from raftkv.storage.backend import Backend, Meta, SchemaError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import (
+    Meta,
     pack_alarm,
     pack_consistent_index,
     pack_lease,

@@ -17,7 +17,7 @@ import pytest
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb.etcdfiles_pb2 import ConfChange, ConfState, Entry, HardState, Metadata, SnapshotMark
-from raftkv.server import boot
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.recognition import CONVERTED_NOTE, DATABASE, is_converted, is_etcd_directory
 from raftkv.steps import run_to_end

@@ -15,7 +15,7 @@ import pytest
 
 from bench.etcd import VERSION
 from raftkv.pb import rpc_pb2
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status
 from tests.e2e.etcdfiles.support import changes, settings

@@ -20,7 +20,7 @@ from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.etcdfiles.bbolt.layout import PAGE_BYTES
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
-from raftkv.storage.backend import BackendError, CorruptionError
+from raftkv.storage.backend.errors import BackendError, CorruptionError
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings

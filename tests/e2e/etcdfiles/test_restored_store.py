@@ -9,7 +9,7 @@ import pytest
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.state.mvcc import CompactedError
+from raftkv.state.mvcc.errors import CompactedError
 from raftkv.tools.snapshot import restore as restore_module
 from raftkv.tools.snapshot.restore import restore
 from tests.e2e.etcdfiles.support import EtcdFiles, settings

@@ -11,11 +11,12 @@ from raftkv.pb import auth_pb2, kv_pb2
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.snapshot import SnapshotProcess
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
-from raftkv.state.mvcc import Store
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.compression import decompress_event
-from raftkv.storage.backend import Backend, CorruptionError, Meta
-from raftkv.storage.backend.schema import pack_lease, pack_lease_id, pack_u64
+from raftkv.state.mvcc.store import Store
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.schema import Meta, pack_lease, pack_lease_id, pack_u64
 from tests.support.store_writes import new_writer
 
 KEYS = 300

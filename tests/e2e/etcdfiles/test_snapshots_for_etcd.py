@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench.etcd import VERSION
-from raftkv.storage.backend import Backend
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.schema import pack_lease, pack_lease_id
 from raftkv.system.member_paths import MemberPaths
 from tests.e2e.etcdfiles.support import changes

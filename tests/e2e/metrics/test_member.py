@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
-from raftkv.observability.metrics import BY_NAME
 from raftkv.observability.metrics.exposition import go_number
+from raftkv.observability.metrics.tables import BY_NAME
 from raftkv.pb import rpc_pb2
 from raftkv.version import ETCD_VERSION
 from tests.e2e.metrics.scrape_support import Page, get, listed, scrape

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.api.http import metrics_page as module
 from raftkv.api.http.metrics_page import STEP_S, _scrape
-from raftkv.observability.metrics import Descriptors, process_text
+from raftkv.observability.metrics.process import Descriptors, process_text
 from raftkv.steps import Steps
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from raftkv.config.loader import load
 from raftkv.server.repair.conflict import record_conflict
-from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
-from raftkv.storage.backend.schema import unpack_u64
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, unpack_u64
 from raftkv.system.member_paths import MemberPaths
 from tests.e2e.releases.support import HERE, member_on, set_quota, unreleased_version
 from tests.support.archive_workload import pod, write_before_kill, write_before_restart

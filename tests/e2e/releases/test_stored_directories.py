@@ -12,8 +12,9 @@ from raftkv.client import Client
 from raftkv.pb import quota_pb2
 from raftkv.rpc.resolver import Resolver
 from raftkv.state.apply.lineage import Lineage
-from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.integrity.check import check_directory
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta
 from raftkv.storage.upgrade import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from tests.contract.gateway import Gateway

@@ -17,7 +17,7 @@ from raftkv.server.bootstrap.lost_member_decision import Place, decide
 from raftkv.server.cluster.inbox import Inbox
 from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.reconfiguration import Reconfiguration
-from raftkv.server.transport import KnownDirectories
+from raftkv.server.transport.directories import KnownDirectories
 from raftkv.storage.wal import Wal
 from tests.sim.bugs import Replacement, bug
 

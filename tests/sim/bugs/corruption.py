@@ -16,9 +16,10 @@ from raftkv.server.errors import Cause
 from raftkv.server.maintenance import scrubber
 from raftkv.server.repair import rebuild, salvage
 from raftkv.server.repair.startup import Startup
-from raftkv.storage.backend import ReceivedSnapshot, checked_table, checksums
+from raftkv.storage.backend import checked_table, checksums
 from raftkv.storage.backend.checksums import Mismatch
 from raftkv.storage.backend.scrub import Scrub
+from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
 from tests.sim.bugs import Replacement, bug
 
 _WRONG_RESPONSE: Final = "InvariantViolation: (register: |append: |watch: |after entry .* differs)"

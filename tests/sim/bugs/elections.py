@@ -9,8 +9,9 @@ from raftkv.raft import Message, MessageType
 from raftkv.raft.raft import Raft
 from raftkv.server.cluster.failover import Failover
 from raftkv.server.cluster.leader_priority import LeaderPriority
-from raftkv.server.transport import Link, PeerService
 from raftkv.server.transport import link as link_module
+from raftkv.server.transport.link import Link
+from raftkv.server.transport.service import PeerService
 from tests.sim.bugs import Replacement, bug
 
 _DEPOSED: Final = "was deposed in term .* although it was healthy"

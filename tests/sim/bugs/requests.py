@@ -14,7 +14,9 @@ from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.auth import AuthStore, Identity, PermissionDenied
+from raftkv.state.auth.errors import PermissionDenied
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import AuthStore
 from tests.sim.bugs import Replacement, bug
 
 

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from raftkv import scheduler
 from raftkv.server.bootstrap import lost_member
-from raftkv.server.transport import Link, bulk, link
+from raftkv.server.transport import bulk, link
+from raftkv.server.transport.link import Link
 from tests.sim.bugs import Replacement, bug
 
 

@@ -9,7 +9,9 @@ from raftkv.api.grpc.watch import NO_WATCH_ID, WatchStream
 from raftkv.pb import rpc_pb2
 from raftkv.state.mvcc import compaction
 from raftkv.state.mvcc.records import LAST_SUB
-from raftkv.state.mvcc.watch import EventBatch, WatchHub, catchup
+from raftkv.state.mvcc.watch import catchup
+from raftkv.state.mvcc.watch.events import EventBatch
+from raftkv.state.mvcc.watch.hub import WatchHub
 from tests.sim.bugs import Replacement, bug
 
 

@@ -17,8 +17,10 @@ from raftkv.api.grpc.snapshot import Snapshots
 from raftkv.api.grpc.status import status
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import Kind, Response, encode_as_user
-from raftkv.state.auth import Identity, InvalidAuthToken
+from raftkv.state.apply.batch import Kind, encode_as_user
+from raftkv.state.apply.results import Response
+from raftkv.state.auth.errors import InvalidAuthToken
+from raftkv.state.auth.identity import Identity
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw
 

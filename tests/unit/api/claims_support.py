@@ -15,8 +15,8 @@ from raftkv.api.concurrency.lock_queue import Claims, oldest_claim
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import HASHED_RESPONSES, Kind, encode_batch
-from raftkv.state.mvcc import RangeQuery
+from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, encode_batch
+from raftkv.state.mvcc.query import RangeQuery
 from tests.support.fakes import FakeCall, FakeLoop
 from tests.unit.api.auth_support import Tokens
 from tests.unit.api.support import MEMBER_ID, TERM, FakeNode, Served, raw

@@ -27,13 +27,16 @@ from raftkv.server.durations import Durations
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.slow_requests import SlowRequests
-from raftkv.state.apply import HASHED_RESPONSES, Alarms, Applier, Kind, StateMachines, encode_batch
-from raftkv.state.auth import AuthStore
-from raftkv.state.lease import Lessor
-from raftkv.state.membership import Members
-from raftkv.state.mvcc import Store
-from raftkv.state.mvcc.watch import WatchHub
-from raftkv.storage.backend import Backend
+from raftkv.state.apply.alarms import Alarms
+from raftkv.state.apply.applier import Applier
+from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, encode_batch
+from raftkv.state.apply.state_machines import StateMachines
+from raftkv.state.auth.store import AuthStore
+from raftkv.state.lease.lessor import Lessor
+from raftkv.state.membership.members import Members
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.storage.backend.backend import Backend
 
 MEMBER_ID, CLUSTER_ID, TERM = 7, 8, 3
 

@@ -20,7 +20,7 @@ from raftkv.api.methods import method_rows
 from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.state.auth import Identity
+from raftkv.state.auth.identity import Identity
 from raftkv.system.child_link import RECORDS
 from tests.support.fakes import FakeCall
 

@@ -15,9 +15,9 @@ from raftkv.api.identity import NAMELESS
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import MethodKind
-from raftkv.state.apply import CLIENT_KINDS, Kind, decode_as_user
-from raftkv.state.apply.batch import QUOTA_CHANGES
-from raftkv.state.auth import AuthStore, Identity
+from raftkv.state.apply.batch import CLIENT_KINDS, QUOTA_CHANGES, Kind, decode_as_user
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import AuthStore
 from tests.support.cycles import cyclic_garbage
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import DENIED, EMPTY, INVALID, OLD, WRITE, Guarded

@@ -18,7 +18,7 @@ from raftkv.raft.codec import decode_entries
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.log_readers import GRACE_S, NO_LIMIT, LogReaders
-from raftkv.state.auth import UserEmpty
+from raftkv.state.auth.errors import UserEmpty
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import TERM, FakeNode, raw
 

@@ -11,8 +11,8 @@ from raftkv.api.grpc.cluster import Cluster, are_peer_urls
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import Kind
-from raftkv.state.membership import Member
+from raftkv.state.apply.batch import Kind
+from raftkv.state.membership.members import Member
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import CLUSTER_ID, MEMBER_ID, TERM, FakeNode, Served, raw
 

@@ -13,7 +13,7 @@ from raftkv.pb import election_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from tests.support.examples import examples
 from tests.unit.api.claims_support import Services, WaitingCall, delete, observed, put
 

@@ -12,7 +12,9 @@ from raftkv.api import errors
 from raftkv.api.errors import Status, status_of
 from raftkv.rpc.codes import Code
 from raftkv.server import errors as node
-from raftkv.state import apply, auth, membership
+from raftkv.state.apply import errors as apply
+from raftkv.state.auth import errors as auth
+from raftkv.state.membership import errors as membership
 from tests.support.error_rows import BY_CALL, BY_NAME, BY_TABLE, ROWS
 
 HARD_TO_TRIGGER: dict[str, Exception] = {

@@ -23,7 +23,8 @@ from raftkv.rpc.codes import Code
 from raftkv.server.timeline.events import Events
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
-from raftkv.storage.backend import Backend, BackendError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode

@@ -17,7 +17,8 @@ from raftkv.api.gateway.values import MAX_NESTING, SHORT_CHARS, MalformedJSON, n
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Flow
-from raftkv.state.auth import Identity, InvalidAuthToken, UserEmpty
+from raftkv.state.auth.errors import InvalidAuthToken, UserEmpty
+from raftkv.state.auth.identity import Identity
 from tests.support.fakes import FakeCall
 from tests.unit.api.gateway_support import CORS, FOO, Exchange, Harness, reply, run, watched
 from tests.unit.api.support import FakeNode, Served

@@ -9,9 +9,9 @@ import pytest
 
 from raftkv.api.grpc.hash import Hashes
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.state.apply import Kind, store_hash
-from raftkv.storage.backend import Meta
-from raftkv.storage.backend.schema import pack_u64
+from raftkv.state.apply import store_hash
+from raftkv.state.apply.batch import Kind
+from raftkv.storage.backend.schema import Meta, pack_u64
 from tests.support.fakes import FakeCall
 from tests.support.tables import overwrite
 from tests.unit.api.support import FakeNode, raw

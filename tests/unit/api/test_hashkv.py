@@ -11,7 +11,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.compaction_hashes import KEPT, MAX_SUPERSEDED
-from raftkv.state.apply import Kind, Policy, Response, encode_batch
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.state.apply.results import Response
 from raftkv.state.mvcc import hashkv
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.backend import MAX_PINS

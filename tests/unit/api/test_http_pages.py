@@ -14,7 +14,7 @@ from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.http_guard import Guard
 from raftkv.server.conditions import Condition
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import CORRUPT, NOSPACE
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from tests.support.health_node import HealthNode
 
 ALL = Guard(origins=("*",))

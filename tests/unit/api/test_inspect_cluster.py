@@ -17,7 +17,7 @@ from raftkv.api.inspect.relay import TIMEOUT_S, Relay
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.timeline.events import MAX_PER_KIND, Events
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw
 

@@ -13,7 +13,7 @@ from raftkv.pb import inspect_pb2 as pb
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Scheduler
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw

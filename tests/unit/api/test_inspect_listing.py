@@ -14,7 +14,7 @@ from raftkv.pb import inspect_pb2 as pb
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import NoLeader
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.auth.permissions import KeyRanges
 from raftkv.state.mvcc import children, usage
 from raftkv.steps import run_to_end

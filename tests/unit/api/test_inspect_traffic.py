@@ -15,7 +15,7 @@ from raftkv.api.traffic import OTHERS, READS, WRITES, WRITTEN_BYTES, Tally, Traf
 from raftkv.api.txn_outline import operations_of
 from raftkv.pb import inspect_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.state.auth import Identity
+from raftkv.state.auth.identity import Identity
 from tests.support.fakes import FakeCall, FakeLoop
 from tests.unit.api.support import FakeNode, raw
 

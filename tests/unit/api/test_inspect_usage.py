@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.api.inspect.usage import usage as handle_usage
 from raftkv.pb import inspect_pb2, rpc_pb2
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import usage
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw

@@ -10,8 +10,8 @@ from raftkv.api.errors import STORE_BUSY
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import Kind
 from raftkv.state.apply import txn as transactions
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.storage.backend.backend import MAX_PINS
 from tests.support.fakes import FakeCall

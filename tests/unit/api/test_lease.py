@@ -11,7 +11,7 @@ from raftkv.api.grpc import lease as module
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import Forwarded, NoLeader
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, Served, raw
 

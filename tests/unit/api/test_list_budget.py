@@ -8,7 +8,8 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import Kind, read_only_txn
+from raftkv.state.apply import read_only_txn
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import pages, scan
 from tests.support import decompression
 from tests.support.fakes import FakeCall

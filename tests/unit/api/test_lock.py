@@ -15,8 +15,9 @@ from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.server.errors import ProposalLost, RequestTimedOut, Stopped
-from raftkv.state.apply import Kind
-from raftkv.state.auth import AuthOldRevision, Identity, InvalidAuthToken
+from raftkv.state.apply.batch import Kind
+from raftkv.state.auth.errors import AuthOldRevision, InvalidAuthToken
+from raftkv.state.auth.identity import Identity
 from tests.support.examples import examples
 from tests.unit.api.claims_support import Services, WaitingCall, delete, locked
 from tests.unit.api.support import raw

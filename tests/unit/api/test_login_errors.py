@@ -5,7 +5,7 @@ import pytest
 from raftkv.api.errors import AUTH_FAILED, for_login, status_of
 from raftkv.rpc.codes import Code
 from raftkv.server import errors
-from raftkv.state.auth import AuthFailed
+from raftkv.state.auth.errors import AuthFailed
 
 TRANSIENT = (errors.Stopped, errors.LeaderChanged, errors.RequestTimedOut, errors.TooManyRequests, errors.ProposalLost)
 

@@ -14,8 +14,8 @@ from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.http_guard import Guard
 from raftkv.server.conditions import Conditions
 from raftkv.server.repair.history import History, Repair
-from raftkv.state.apply import CORRUPT
-from raftkv.state.membership import Member
+from raftkv.state.apply.alarms import CORRUPT
+from raftkv.state.membership.members import Member
 from raftkv.version import RAFTKV_VERSION
 
 OWN, OTHER, AWAY = 0x8E9E05C52164694D, 0xA1, 0xB2

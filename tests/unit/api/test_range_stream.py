@@ -12,11 +12,11 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NoLeader
-from raftkv.state.apply import Kind
-from raftkv.state.auth import Identity
+from raftkv.state.apply.batch import Kind
+from raftkv.state.auth.identity import Identity
 from raftkv.state.mvcc import chunk_reader, pages, scan
-from raftkv.storage.backend import SchemaError
 from raftkv.storage.backend.backend import MAX_PINS
+from raftkv.storage.backend.errors import SchemaError
 from tests.support import decompression
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import BOTH, DENIED, READ, WRITE, Guarded

@@ -16,7 +16,7 @@ from raftkv.api.rate_limits import RateLimiter
 from raftkv.config.loader import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import MethodKind
-from raftkv.state.auth import Identity
+from raftkv.state.auth.identity import Identity
 from tests.support.fakes import FakeCall
 
 ROWS = method_rows(128)

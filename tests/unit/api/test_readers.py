@@ -18,8 +18,10 @@ from raftkv.api.inspect.keys import Keys
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.pb import election_pb2, inspect_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import Kind, Response, encode_as_user
-from raftkv.state.auth import AuthStore, Identity
+from raftkv.state.apply.batch import Kind, encode_as_user
+from raftkv.state.apply.results import Response
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import AuthStore
 from tests.support.fakes import FakeCall, FakeLoop
 from tests.unit.api.auth_support import BOTH, DENIED, EMPTY, OLD, READ, WRITE, Guarded
 from tests.unit.api.support import FakeNode, raw

@@ -11,10 +11,11 @@ from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.raft.codec import encode_conf_state
-from raftkv.server import Node, boot
-from raftkv.state.apply import Kind
-from raftkv.state.membership import Member
-from raftkv.storage.backend import Meta
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.server.node import Node
+from raftkv.state.apply.batch import Kind
+from raftkv.state.membership.members import Member
+from raftkv.storage.backend.schema import Meta
 from tests.support.patience import PATIENCE_S
 
 

@@ -14,8 +14,8 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.splice import framed
 from raftkv.rpc.agenda import Agenda
 from raftkv.rpc.codes import Code
-from raftkv.state.apply import Kind
-from raftkv.state.mvcc.watch import EventBatch
+from raftkv.state.apply.batch import Kind
+from raftkv.state.mvcc.watch.events import EventBatch
 from tests.support.examples import examples
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import MEMBER_ID, FakeNode, Served, raw

@@ -17,7 +17,8 @@ from raftkv.pb.rpc_pb2 import (
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance import list_budget
-from raftkv.state.apply import LOCAL_RESPONSES, Kind, Policy, encode_batch
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_batch
 from raftkv.state.apply.response_size import ResponseSize
 from raftkv.steps import run_to_end
 from tests.support.fakes import FakeCall

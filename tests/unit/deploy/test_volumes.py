@@ -3,7 +3,7 @@
 from deploy.in_image.volumes import member_data
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.repair.identity import SavedIdentity, write_identity
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 
 
 def volume(directory, name, store):

@@ -4,8 +4,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.observability.histogram import Histogram
-from raftkv.observability.metrics import Exposition
-from raftkv.observability.metrics.exposition import MAX_PREFIXES, Reader, go_number
+from raftkv.observability.metrics.exposition import MAX_PREFIXES, Exposition, Reader, go_number
 from raftkv.observability.metrics.family import Family, counter, exponential, gauge, histogram
 from raftkv.rpc.codes import Code
 from tests.e2e.metrics.scrape_support import Page

@@ -3,8 +3,8 @@
 import pytest
 
 from docs.generate.metrics import ABSENT
-from raftkv.observability.metrics import ALL_FAMILIES, BY_NAME
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
+from raftkv.observability.metrics.tables import ALL_FAMILIES, BY_NAME
 from tests.e2e.metrics.scrape_support import listed
 
 FROM_CLIENT_LIBRARY = {

@@ -13,8 +13,8 @@ from raftkv.config.model import Config
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.state.apply import Kind, encode_batch
-from raftkv.storage.backend import Backend
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.support.stopped_member import close
 

@@ -9,12 +9,11 @@ from typing import Any
 from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, Message
 from raftkv.rpc.codes import Code
-from raftkv.server.transport import Callers, Identity, PeerService
-from raftkv.server.transport.callers import digest_of
+from raftkv.server.transport.callers import Callers, digest_of
 from raftkv.server.transport.link import PEER_LIMITS
-from raftkv.server.transport.protocol import HANDSHAKE, key_for
-from raftkv.server.transport.service import Requests
-from raftkv.state.membership import Member
+from raftkv.server.transport.protocol import HANDSHAKE, Identity, key_for
+from raftkv.server.transport.service import PeerService, Requests
+from raftkv.state.membership.members import Member
 from raftkv.version import RAFTKV_VERSION
 
 CLUSTER, ME, PEER, GONE, UNKNOWN = 0xC1, 0xA, 0xB, 0xD, 0xE

@@ -13,16 +13,20 @@ from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType, HardState, Ready
-from raftkv.server import Node, boot
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.conditions import Condition
 from raftkv.server.consensus.apply_queue import MAX_WORK
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.server.maintenance.lost_history import LostHistory
-from raftkv.state.apply import Kind, MalformedEntry, decode_batch, encode_batch
+from raftkv.server.node import Node
+from raftkv.state.apply.batch import Kind, decode_batch, encode_batch
+from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
-from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
 from tests.support.patience import PATIENCE_S
 

@@ -8,10 +8,10 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.state.mvcc.jump import LAP, MAX_REVISION, agreed_clock, jump_target
-from raftkv.storage.backend import Backend, Meta
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from raftkv.system.member_paths import MemberPaths
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_offline

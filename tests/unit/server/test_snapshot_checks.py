@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.server.snapshot_checks import SnapshotChecks
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.errors import CorruptionError
 
 
 @pytest.mark.parametrize(

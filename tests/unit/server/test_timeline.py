@@ -18,8 +18,8 @@ from raftkv.server.timeline import samples as samples_module
 from raftkv.server.timeline.events import MAX_PER_KIND, MAX_TEXT_CHARS, Events, merged
 from raftkv.server.timeline.samples import MAX_SAMPLES, Sample, Samples
 from raftkv.server.timeline.witness import Witness
-from raftkv.state.apply import NOSPACE
-from raftkv.state.membership import Member
+from raftkv.state.apply.alarms import NOSPACE
+from raftkv.state.membership.members import Member
 
 EPOCH_S = 1_700_000_000
 

@@ -11,16 +11,17 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
-from raftkv.state.apply import LOCAL_RESPONSES, Kind, encode_batch
-from raftkv.state.mvcc import Store
+from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_batch
 from raftkv.state.mvcc.codec import delete_event
+from raftkv.state.mvcc.store import Store
 from raftkv.state.salvage.build import build
 from raftkv.state.salvage.choice import Salvaged, salvage
 from raftkv.state.salvage.logs import Log
 from raftkv.state.salvage.merge import merge
 from raftkv.state.salvage.records import Copy, Gaps, copies_of
-from raftkv.storage.backend import Backend, Meta
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.integrity.remains import remains_of_file
+from raftkv.storage.backend.schema import Meta
 from raftkv.version import QUOTAS_VERSION
 from tests.support.salvage import flip
 from tests.unit.state.apply.auth_requests import add_user

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.store import Store
 from raftkv.state.salvage import merge
 from raftkv.state.salvage.choice import Salvaged, salvage_one
 from raftkv.state.salvage.evidence import Part, find_mismatch
 from raftkv.state.salvage.replay import Losses
-from raftkv.storage.backend import Backend
+from raftkv.storage.backend.backend import Backend
 from tests.unit.state.apply.support import Machine, Request, delete, grant, put
 from tests.unit.state.test_salvage import NO_LOG, gaps_of
 

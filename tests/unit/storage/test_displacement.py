@@ -9,7 +9,9 @@ import pytest
 from raftkv.raft import HardState
 from raftkv.server.errors import Corrupt
 from raftkv.server.repair.marker import write_marker
-from raftkv.storage.backend import Backend, BackendError, Meta
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.schema import Meta
 from raftkv.storage.wal import Wal, WalError
 from raftkv.system.claims import Displaced, guarded
 from raftkv.system.member_paths import MemberPaths

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.storage.backend import NoSpaceError
+from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.reservation import SPARE_BYTES, Reservation
 from raftkv.storage.wal import files

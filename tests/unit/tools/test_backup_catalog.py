@@ -19,7 +19,7 @@ from raftkv.errors import StartError
 from raftkv.pb import backup_pb2, peer_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import encode_entries
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.storage.encryption import NO_IDENTITIES
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.catalog import (

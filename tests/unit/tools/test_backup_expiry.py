@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from raftkv.errors import StartError
 from raftkv.raft import Entry, EntryType
-from raftkv.state.apply import encode_batch
+from raftkv.state.apply.batch import encode_batch
 from raftkv.state.apply.lineage import Lineage, TermStart
 from raftkv.tools.backup.catalog import last_states, plan, read_catalog, read_restorable, restorable
 from raftkv.tools.backup.errors import TargetError

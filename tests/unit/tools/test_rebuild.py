@@ -28,9 +28,10 @@ from raftkv.rpc.service import build_routes
 from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, Ids, boot
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.server.repair.rebuild import must_restart
-from raftkv.server.transport import Callers, Identity, SnapshotServer
-from raftkv.server.transport.snapshot_server import IDLE_S
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.server.transport.callers import Callers
+from raftkv.server.transport.protocol import Identity
+from raftkv.server.transport.snapshot_server import IDLE_S, SnapshotServer
+from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.storage.wal import LogPosition, Wal, WalContents
 from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
 from raftkv.version import RAFTKV_VERSION

@@ -19,10 +19,11 @@ from raftkv.raft import ConfState, Entry
 from raftkv.raft.codec import decode_conf_state
 from raftkv.server.bootstrap.data_dir import Booted, boot
 from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
-from raftkv.state.apply import encode_batch
-from raftkv.state.mvcc import CompactedError
-from raftkv.storage.backend import CorruptionError, Meta, NoSpaceError, last_applied
-from raftkv.storage.backend.schema import unpack_consistent_index
+from raftkv.state.apply.batch import encode_batch
+from raftkv.state.mvcc.errors import CompactedError
+from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
+from raftkv.storage.backend.integrity.last_commit import last_applied
+from raftkv.storage.backend.schema import Meta, unpack_consistent_index
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
 from raftkv.storage.wal import LogPosition
 from raftkv.tools.snapshot.restore import Restored, restore

@@ -19,9 +19,9 @@ import pytest
 
 from chaos.faults.corruption import Kind, corrupt, nonzero_sectors
 from raftkv.errors import StartError
-from raftkv.state.mvcc import Store
-from raftkv.state.salvage import Losses
-from raftkv.storage.backend import Meta
+from raftkv.state.mvcc.store import Store
+from raftkv.state.salvage.replay import Losses
+from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.storage.wal.reader import data_end
 from raftkv.tools.snapshot.salvage import salvage_snapshot

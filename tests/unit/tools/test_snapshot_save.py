@@ -19,10 +19,10 @@ from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.errors import Corrupt, CorruptWal
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.server.repair.marker import read_marker, write_marker
-from raftkv.state.apply import encode_member_change
+from raftkv.state.apply.member_change import encode_member_change
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.state.mvcc.writer import Writer
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 from tests.support.stopped_member import booted
 from tests.unit.server.backup_support import NAMES, config, dump_backend, dump_file, live, put, requests

@@ -6,19 +6,3 @@ watchers         sets of watchers at the same revision, and delivery to them
 events           the encoding of events for watchers
 range_index      finds the ranges that hold a key; interval_tree is for those that are neither key nor prefix
 """
-
-from raftkv.state.mvcc.watch.events import EventBatch, RevisionEvents
-from raftkv.state.mvcc.watch.hub import WatchHub, WatchStartError
-from raftkv.state.mvcc.watch.range_index import WatchRangeEmptyError, watch_interval
-from raftkv.state.mvcc.watch.watchers import Sink, Watcher
-
-__all__ = [
-    "EventBatch",
-    "RevisionEvents",
-    "Sink",
-    "WatchHub",
-    "WatchRangeEmptyError",
-    "WatchStartError",
-    "Watcher",
-    "watch_interval",
-]

@@ -18,9 +18,11 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import WireError
 from raftkv.server.bootstrap.data_dir import Booted, CorruptData, DirectoryLock, boot
-from raftkv.state.apply import Kind, encode_batch
-from raftkv.storage.backend import Backend, BackendError, CorruptionError, Defragmentation, NoSpaceError
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.schema import Meta
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.storage.backend.space import map_size
 from raftkv.storage.wal import LogPosition, Wal, WalFullError, WalMissingError
 from tests.support.stopped_member import close

@@ -16,9 +16,9 @@ from raftkv.raft import ConfState, Entry, HardState
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster, static_initial_cluster
-from raftkv.state.apply import Kind, encode_batch
-from raftkv.state.membership import Member
-from raftkv.storage.backend import Expected, ReceivedSnapshot
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.state.membership.members import Member
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
 from raftkv.storage.wal import ORIGIN, LogPosition, Wal
 from tests.support.stopped_member import close
 

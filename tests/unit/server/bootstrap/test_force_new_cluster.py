@@ -16,9 +16,11 @@ from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_chan
 from raftkv.server.bootstrap.data_dir import Booted, boot
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.bootstrap.initial_cluster import GENESIS
-from raftkv.state.apply import Kind, MemberChange, encode_batch, encode_member_change
-from raftkv.state.membership import Members
-from raftkv.storage.backend import Backend, install
+from raftkv.state.apply.batch import Kind, encode_batch
+from raftkv.state.apply.member_change import MemberChange, encode_member_change
+from raftkv.state.membership.members import Members
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
 from raftkv.storage.wal import Wal
 from tests.support.small_disk import small_file_system
 from tests.support.stopped_member import close

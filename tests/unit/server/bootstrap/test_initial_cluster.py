@@ -26,7 +26,7 @@ from raftkv.server.bootstrap import lost_member, peer_check
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from raftkv.storage.wal import Wal, WalIoError
 from tests.support.async_waiting import until
 from tests.support.stopped_member import close

@@ -18,7 +18,7 @@ from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initi
 from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.server.checked_file import write_checked
 from raftkv.server.transport.protocol import KEY_URLS, TEXT_NO_DATA
-from raftkv.state.membership import successor_id, token_id
+from raftkv.state.membership.ids import successor_id, token_id
 from raftkv.system.member_paths import MemberPaths
 from tests.support.fakes import FakeCall
 

@@ -26,13 +26,12 @@ from raftkv.server.errors import (
     RequestTimedOut,
     Stopped,
 )
-from raftkv.server.transport import TEXT_NOT_LEADER
-from raftkv.server.transport.protocol import FORWARD
-from raftkv.state import lease
-from raftkv.state.apply import Response
-from raftkv.state.lease import LeaseExpired, LeaseNotFound
-from raftkv.state.membership import LearnerNotReady
-from raftkv.storage.backend import TooManyPinsError
+from raftkv.server.transport.protocol import FORWARD, TEXT_NOT_LEADER
+from raftkv.state.apply.results import Response
+from raftkv.state.lease import errors as lease
+from raftkv.state.lease.errors import LeaseExpired, LeaseNotFound
+from raftkv.state.membership.errors import LearnerNotReady
+from raftkv.storage.backend.errors import TooManyPinsError
 from tests.support.fakes import FakeCall
 
 LEADER = 2

@@ -10,10 +10,11 @@ from raftkv.raft import Entry, EntryType, ProposalDropped
 from raftkv.server.cluster.lease_checkpoints import LEASES_PER_ENTRY, MAX_WRITE_S, LeaseCheckpoints
 from raftkv.server.cluster.lease_keeper import SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import Kind, Response
-from raftkv.state.apply.batch import requests_in
-from raftkv.state.lease import LeaseNotFound, Lessor, NotPrimaryLessor
-from raftkv.storage.backend import Backend
+from raftkv.state.apply.batch import Kind, requests_in
+from raftkv.state.apply.results import Response
+from raftkv.state.lease.errors import LeaseNotFound, NotPrimaryLessor
+from raftkv.state.lease.lessor import Lessor
+from raftkv.storage.backend.backend import Backend
 
 LEASE = 7
 TTL_S = 20

@@ -11,10 +11,11 @@ import pytest
 from raftkv.pb import peer_pb2
 from raftkv.server.cluster.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import Kind, Response
-from raftkv.state.lease import LeaseExpired
-from raftkv.state.lease import Lessor as RealLessor
-from raftkv.storage.backend import Backend
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response
+from raftkv.state.lease.errors import LeaseExpired
+from raftkv.state.lease.lessor import Lessor as RealLessor
+from raftkv.storage.backend.backend import Backend
 
 EXTEND_S = 1.5
 LATE_S = 5.0

@@ -17,13 +17,16 @@ from raftkv.config.loader import load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.server import Node, boot
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.cluster import peer_manager
 from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeaderFailure
 from raftkv.server.integrity import divergence
+from raftkv.server.node import Node
 from raftkv.server.transport.protocol import TEXT_OTHER_DATA, TEXT_REMOVED
-from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
-from raftkv.state.membership import Member, successor_id, token_id
+from raftkv.state.apply.alarms import CORRUPT
+from raftkv.state.apply.batch import Kind, decode_batch, encode_batch
+from raftkv.state.membership.ids import successor_id, token_id
+from raftkv.state.membership.members import Member
 from tests.support.async_waiting import until
 
 TERM = 7

@@ -10,8 +10,9 @@ import pytest
 from raftkv.server.cluster import promotions as module
 from raftkv.server.cluster.promotions import CHECK_INTERVAL_S, RETRY_S, WAIT_SHARE, Promotions
 from raftkv.server.errors import NotLeader, Stopped, TooManyRequests
-from raftkv.state.apply import Response
-from raftkv.state.membership import LearnerNotReady, Member, MemberNotFound
+from raftkv.state.apply.results import Response
+from raftkv.state.membership.errors import LearnerNotReady, MemberNotFound
+from raftkv.state.membership.members import Member
 
 VOTER, LEARNER, UNSTARTED = 1, 4, 5
 DONE = Response(0, b"members")

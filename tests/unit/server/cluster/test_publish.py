@@ -12,8 +12,9 @@ import pytest
 from raftkv.pb import peer_pb2
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.errors import DataDirectoryMismatch, ProposalLost, Removed, RequestTimedOut, Stopped
-from raftkv.state.apply import Kind, Response
-from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response
+from raftkv.state.membership.errors import DataDirectoryChanged, MemberNotFound
 from raftkv.version import PROTOCOL_VERSION
 from tests.support.async_waiting import until
 

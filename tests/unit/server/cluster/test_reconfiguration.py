@@ -23,20 +23,20 @@ from raftkv.raft import (
 from raftkv.server.cluster import reconfiguration as module
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, Stopped, TooManyRequests
-from raftkv.state.apply import MemberChange, Response, encode_member_change
-from raftkv.state.membership import (
+from raftkv.state.apply.member_change import MemberChange, encode_member_change
+from raftkv.state.apply.results import Response
+from raftkv.state.membership.checks import STEADY_S
+from raftkv.state.membership.errors import (
     LearnerNotReady,
-    Member,
     MemberNotFound,
     MemberNotLearner,
-    Members,
     NotEnoughStarted,
     PeerURLExists,
     TooManyLearners,
     UnhealthyCluster,
 )
-from raftkv.state.membership.checks import STEADY_S
-from raftkv.storage.backend import Backend
+from raftkv.state.membership.members import Member, Members
+from raftkv.storage.backend.backend import Backend
 from tests.support.fakes import FakeLoop
 from tests.unit.server.support import raft_node
 

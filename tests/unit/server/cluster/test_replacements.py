@@ -19,7 +19,9 @@ from raftkv.server.cluster import replacements as module
 from raftkv.server.errors import Removed, RequestTimedOut
 from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.transport.link import PROBE_TIMEOUT_S
-from raftkv.state.membership import LearnerNotReady, Member, UnhealthyCluster, successor_id
+from raftkv.state.membership.errors import LearnerNotReady, UnhealthyCluster
+from raftkv.state.membership.ids import successor_id
+from raftkv.state.membership.members import Member
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
 from tests.support.patience import PATIENCE_S

@@ -16,7 +16,7 @@ from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.cluster import snapshot_installer as module
 from raftkv.server.cluster.snapshot_installer import Installer
-from raftkv.storage.backend import BackendError, NoSpaceError
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.schema import NO_LINEAGE
 from tests.support.async_waiting import until
 from tests.support.patience import PATIENCE_S

@@ -12,8 +12,8 @@ import pytest
 from raftkv.pb import peer_pb2
 from raftkv.server.bootstrap.initial_cluster import Reply
 from raftkv.server.cluster import split_cluster
-from raftkv.server.transport import Identity
-from raftkv.state.membership import cluster_id
+from raftkv.server.transport.protocol import Identity
+from raftkv.state.membership.ids import cluster_id
 
 ME, A, B, C, LEARNER = range(1, 6)
 OWN_DATA, OTHER_DATA = 10, 11

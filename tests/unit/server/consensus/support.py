@@ -23,7 +23,7 @@ from raftkv.server.consensus.batcher import Batcher
 from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.errors import ProposalLost
-from raftkv.state.apply import Kind, decode_batch
+from raftkv.state.apply.batch import Kind, decode_batch
 from raftkv.storage.wal import LogPosition, SyncResult
 from tests.support.fakes import FakeLoop
 from tests.unit.server.support import new_core, raft_node

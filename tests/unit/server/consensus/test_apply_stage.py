@@ -15,11 +15,14 @@ import pytest
 from raftkv.api.errors import status_of
 from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
-from raftkv.server import Node, boot
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.consensus import log_writer
-from raftkv.state.apply import Kind, Response, Result
-from raftkv.state.mvcc.watch import EventBatch, Watcher
+from raftkv.server.node import Node
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response, Result
 from raftkv.state.mvcc.watch import hub as hub_module
+from raftkv.state.mvcc.watch.events import EventBatch
+from raftkv.state.mvcc.watch.watchers import Watcher
 from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.sources

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from raftkv.server.consensus import proposals as module
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.errors import RequestTimedOut
-from raftkv.state.apply import ITEM_BYTES, Kind, decode_batch
+from raftkv.state.apply.batch import ITEM_BYTES, Kind, decode_batch
 
 pytestmark = pytest.mark.sources
 

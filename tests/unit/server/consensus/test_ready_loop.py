@@ -10,7 +10,7 @@ import pytest
 from raftkv.raft import Entry, Message, MessageType, ProposalDropped
 from raftkv.server.consensus import batcher
 from raftkv.server.errors import ProposalLost, TooManyRequests
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.apply.batch import Kind, encode_batch
 from tests.unit.server.consensus.support import ME, Harness, fake_wal_syncer
 
 pytestmark = pytest.mark.sources

@@ -12,7 +12,7 @@ from raftkv.raft import ProposalDropped
 from raftkv.server.consensus import time_marks as module
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.time_marks import MAX_CLOCK_BEHIND_S, TimeMarks
-from raftkv.state.apply import Kind, decode_batch
+from raftkv.state.apply.batch import Kind, decode_batch
 
 NOON_S = 1_800_000_000
 ME = 1

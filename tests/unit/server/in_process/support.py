@@ -21,10 +21,11 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import MethodKind, build_routes
-from raftkv.server import Node, boot
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.lost_member import LostMember
-from raftkv.state.apply import Kind
-from raftkv.state.membership import Member
+from raftkv.server.node import Node
+from raftkv.state.apply.batch import Kind
+from raftkv.state.membership.members import Member
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
 from tests.support.patience import PATIENCE_S

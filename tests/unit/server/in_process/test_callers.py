@@ -11,11 +11,12 @@ from raftkv.rpc.codes import RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
 from raftkv.server.repair.identity import read_identity
-from raftkv.server.transport import Callers, Identity, protocol
-from raftkv.server.transport.callers import vouch
+from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import Callers, vouch
 from raftkv.server.transport.link import peer_channel
-from raftkv.state.apply import Kind
-from raftkv.state.membership import successor_id
+from raftkv.server.transport.protocol import Identity
+from raftkv.state.apply.batch import Kind
+from raftkv.state.membership.ids import successor_id
 from raftkv.system.member_paths import MemberPaths
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall

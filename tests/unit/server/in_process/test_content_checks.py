@@ -10,12 +10,13 @@ import pytest
 
 from raftkv.api.errors import not_executed
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.server import Node
 from raftkv.server.conditions import Condition
 from raftkv.server.errors import Corrupt, Diverged, Stopped
 from raftkv.server.integrity import content_checks, content_hashes
+from raftkv.server.node import Node
 from raftkv.server.repair.survey import verify_peer
-from raftkv.state.apply import Kind, content_hash
+from raftkv.state.apply import content_hash
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import hashkv
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_lease, pack_lease_id, pack_u64
 from tests.support.async_waiting import until

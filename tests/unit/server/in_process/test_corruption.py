@@ -11,9 +11,9 @@ import pytest
 
 from raftkv.api.errors import STOPPED, status_of
 from raftkv.raft import Message, MessageType
-from raftkv.server import Node
 from raftkv.server.errors import Corrupt, CorruptWal, Stopped
-from raftkv.storage.backend import CorruptionError, SchemaError, TooManyPinsError
+from raftkv.server.node import Node
+from raftkv.storage.backend.errors import CorruptionError, SchemaError, TooManyPinsError
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import InProcessCluster
 

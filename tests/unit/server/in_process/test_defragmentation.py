@@ -9,9 +9,10 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.consensus import apply_queue
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import scan, writer
-from raftkv.storage.backend import Backend, Defragmentation
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import Api, InProcessMember, MakeCluster
 from tests.unit.storage.backend.test_defragmentation import everything

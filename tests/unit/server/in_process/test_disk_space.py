@@ -14,8 +14,10 @@ from raftkv.api.http.member_page import describe
 from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.server.maintenance import full_members, space_watch
 from raftkv.server.maintenance.disk_space import DiskState
-from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
-from raftkv.state.lease import Lessor
+from raftkv.state.apply.alarms import NOSPACE
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.errors import NoSpaceAlarm
+from raftkv.state.lease.lessor import Lessor
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import Api, FullDisk, InProcessCluster, InProcessMember
 

@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.server.errors import Corrupt, Diverged
 from raftkv.server.integrity import lost_votes
-from raftkv.state.apply import CORRUPT, CorruptAlarm
+from raftkv.state.apply.alarms import CORRUPT
+from raftkv.state.apply.errors import CorruptAlarm
 from raftkv.state.mvcc.writer import Writer
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import InProcessCluster, InProcessMember, MakeCluster

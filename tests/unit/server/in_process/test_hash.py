@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply import NOSPACE, Kind
+from raftkv.state.apply.alarms import NOSPACE
+from raftkv.state.apply.batch import Kind
 from raftkv.state.apply.store_hash import hash_store
 from raftkv.steps import run_to_end
 from tests.support.async_waiting import until

@@ -11,7 +11,7 @@ from raftkv.errors import StartError
 from raftkv.server.errors import Diverged
 from raftkv.server.repair.conflict import reject_conflict
 from raftkv.server.repair.marker import read_marker
-from raftkv.state.apply import CORRUPT
+from raftkv.state.apply.alarms import CORRUPT
 from tests.support.async_waiting import until
 
 

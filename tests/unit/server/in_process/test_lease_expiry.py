@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import NotPrimaryLessor, RequestTimedOut
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import NO_TIMEOUT, MakeCluster
 

@@ -17,7 +17,7 @@ import pytest
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Message, MessageType
 from raftkv.server.consensus import apply_queue
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import writer
 from raftkv.steps import Steps
 from tests.support.async_waiting import until

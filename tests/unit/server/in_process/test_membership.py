@@ -23,18 +23,19 @@ from raftkv.server.errors import DataDirectoryMismatch, Forwarded, Removed
 from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.server.transport import links as links_module
 from raftkv.server.transport.snapshot_server import KEEP_LOG_S
-from raftkv.state.apply import Kind
-from raftkv.state.membership import (
+from raftkv.state.apply.batch import Kind
+from raftkv.state.membership import checks
+from raftkv.state.membership.errors import (
     LearnerNotReady,
     MemberNotFound,
     MemberNotLearner,
     NotEnoughStarted,
     PeerURLExists,
     TooManyLearners,
-    checks,
 )
-from raftkv.state.mvcc.watch import EventBatch, Watcher
-from raftkv.storage.backend import TooManyPinsError
+from raftkv.state.mvcc.watch.events import EventBatch
+from raftkv.state.mvcc.watch.watchers import Watcher
+from raftkv.storage.backend.errors import TooManyPinsError
 from tests.support.async_waiting import until
 from tests.support.patience import PATIENCE_S
 from tests.unit.server.in_process.support import InProcessCluster, InProcessMember, MakeCluster

@@ -14,7 +14,7 @@ from raftkv.rpc.http2 import outbox
 from raftkv.rpc.listener import Listener
 from raftkv.server.consensus import apply_queue
 from raftkv.server.maintenance import watch_catchup
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import scan, writer
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall

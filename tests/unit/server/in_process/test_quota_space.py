@@ -12,8 +12,10 @@ from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance import disk_space, quota, quota_keeper, space_watch, store_checkpoints
 from raftkv.server.maintenance.disk_space import AHEAD_BYTES, DiskState
 from raftkv.server.maintenance.quota_keeper import WRITES_DISK_BYTES
-from raftkv.state.apply import NOSPACE, Kind
-from raftkv.storage.backend import Backend, Defragmentation
+from raftkv.state.apply.alarms import NOSPACE
+from raftkv.state.apply.batch import Kind
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import Api
 

@@ -15,8 +15,8 @@ from raftkv.raft import NOBODY, Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.server.errors import NotLeader, Stopped
 from raftkv.server.transport import link
-from raftkv.state.apply import Kind
-from raftkv.state.mvcc import CompactedError, FutureRevisionError
+from raftkv.state.apply.batch import Kind
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import NO_TIMEOUT, InProcessCluster, InProcessMember, MakeCluster
 

@@ -11,7 +11,7 @@ from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.rpc.causes import not_sent
 from raftkv.server.cluster.rotation import CATCHING_UP
 from raftkv.server.conditions import Condition
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import Api, FullDisk, InProcessCluster, InProcessMember, MakeCluster
 

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance import store_checkpoints
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.storage.backend.space import reservation
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import InProcessMember, MakeCluster

@@ -12,8 +12,8 @@ import pytest
 from raftkv.api.errors import DISK_STALLED
 from raftkv.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
 from raftkv.server.maintenance import disk_stall, store_checkpoints
-from raftkv.state.apply import Kind
-from raftkv.storage.backend import Checkpoint
+from raftkv.state.apply.batch import Kind
+from raftkv.storage.backend.durability.store_checkpoint import Checkpoint
 from raftkv.storage.wal import Wal
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall

@@ -12,7 +12,7 @@ import pytest
 from raftkv.scheduler import Scheduler
 from raftkv.server.integrity import content_hashes as module
 from raftkv.server.integrity.content_hashes import ContentHashes
-from raftkv.storage.backend import TooManyPinsError
+from raftkv.storage.backend.errors import TooManyPinsError
 
 INDEX, HASH = 5, 0xABC
 

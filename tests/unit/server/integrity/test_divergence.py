@@ -21,8 +21,8 @@ from raftkv.server.integrity import lost_votes
 from raftkv.server.integrity.divergence import Divergence, Subject
 from raftkv.server.integrity.hash_vote import Ballot, BallotRequest, fetch_state_hashes
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
-from raftkv.state.apply import RecentHashes
-from raftkv.storage.backend import CorruptionError
+from raftkv.state.apply.state_hash import RecentHashes
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.system.member_paths import MemberPaths
 from tests.support.async_waiting import until
 from tests.support.patience import PATIENCE_S

@@ -1,7 +1,7 @@
 """A fake disk under the real `DiskSpace`."""
 
 from raftkv.server.maintenance.disk_space import DiskSpace
-from raftkv.storage.backend import NoSpaceError
+from raftkv.storage.backend.errors import NoSpaceError
 
 
 class Disk:

@@ -10,8 +10,9 @@ from raftkv.config.model import AutoCompaction
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan
-from raftkv.state.apply import Kind, Response
-from raftkv.state.mvcc import CompactedError
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response
+from raftkv.state.mvcc.errors import CompactedError
 
 MINUTE: Final = 60.0
 HOUR: Final = 3600.0

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.scheduler import Scheduler
 from raftkv.server.maintenance.compactor import PAGES_PER_EVENT, RETRY_S, STEP_EVENTS, Compactor
-from raftkv.storage.backend import NoSpaceError
+from raftkv.storage.backend.errors import NoSpaceError
 from tests.support.fakes import FakeLoop
 
 EVENTS_PER_STEP = 5

@@ -12,7 +12,9 @@ import pytest
 from raftkv.scheduler import Scheduler
 from raftkv.server.maintenance import defragment as module
 from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRejected
-from raftkv.storage.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError, NoSpaceError, PinsOpenError
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from tests.support.patience import PATIENCE_S
 
 

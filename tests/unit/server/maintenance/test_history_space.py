@@ -14,7 +14,8 @@ from raftkv.server.maintenance.autocompact import revision_by_age
 from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, HistoryMeter
 from raftkv.server.maintenance.quota import Quota
 from raftkv.server.maintenance.quota_keeper import RECENT_S, Facts, QuotaKeeper, Step, next_step
-from raftkv.state.apply import Kind, Response
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response
 from raftkv.state.mvcc import times
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.lmdb_file import empty_file

@@ -9,8 +9,8 @@ from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.disk_space import AHEAD_BYTES
 from raftkv.server.maintenance.quota import Allowance
 from raftkv.server.maintenance.quota_keeper import RECENT_IF_FULL_S, RECENT_S, RETRY_S, WRITES_DISK_BYTES, QuotaKeeper
-from raftkv.state.apply import Response
-from raftkv.state.mvcc import CompactedError
+from raftkv.state.apply.results import Response
+from raftkv.state.mvcc.errors import CompactedError
 
 SHORT = {"live": 1000}
 CROWDED = {"live": 500, "total_bytes": 420}

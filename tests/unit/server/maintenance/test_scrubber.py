@@ -15,7 +15,9 @@ import pytest
 from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, MAX_SLOW_S, REST_FACTOR, STEP_BYTES, Scrubber
-from raftkv.storage.backend import Backend, CorruptionError, device
+from raftkv.storage.backend import device
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.scrub import NODE_BYTES, RECORD_BYTES
 from tests.support.fakes import FakeLoop
 from tests.unit.storage.backend.support import Stores, fill

@@ -9,7 +9,9 @@ import pytest
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.maintenance.quota import Allowance, Quota
 from raftkv.server.maintenance.space_watch import INTERVAL_S, SpaceWatch
-from raftkv.state.apply import NOSPACE, Kind, Response
+from raftkv.state.apply.alarms import NOSPACE
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response
 from tests.unit.server.maintenance import support
 
 ME = 7

@@ -23,7 +23,7 @@ from raftkv.server.repair import kept_files, rebuild, salvage
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.prefix_quotas import PrefixQuota, write_quotas
 from raftkv.storage.backend.schema import CURRENT_HEADER, Meta, pack_revision

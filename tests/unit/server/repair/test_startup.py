@@ -34,12 +34,16 @@ from raftkv.server.repair.identity import SavedIdentity, other_urls, read_identi
 from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.startup import Startup
-from raftkv.server.transport import Callers, Identity, SnapshotServer, protocol
+from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import Callers
 from raftkv.server.transport.link import peer_channel
-from raftkv.state.apply import encode_batch
-from raftkv.storage.backend import ReceivedSnapshot, header
+from raftkv.server.transport.protocol import Identity
+from raftkv.server.transport.snapshot_server import SnapshotServer
+from raftkv.state.apply.batch import encode_batch
+from raftkv.storage.backend import header
 from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.schema import pack_revision
+from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
 from raftkv.storage.wal import Wal, WalFormatError, files
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
 from raftkv.version import RAFTKV_VERSION

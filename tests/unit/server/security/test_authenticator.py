@@ -20,18 +20,17 @@ from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NodeError, NoLeaderInTime, RequestTimedOut, Stopped, TooManyRequests
 from raftkv.server.security import authenticator as module
 from raftkv.server.security.authenticator import Authenticator, PasswordTooLong
-from raftkv.state.apply import Kind
-from raftkv.state.auth import (
-    NO_IDENTITY,
+from raftkv.state.apply.batch import Kind
+from raftkv.state.auth.errors import (
     AuthError,
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
-    Identity,
     InvalidAuthToken,
     PasswordlessUser,
-    SimpleTokens,
 )
+from raftkv.state.auth.identity import NO_IDENTITY, Identity
+from raftkv.state.auth.tokens import SimpleTokens
 from tests.support.patience import PATIENCE_S
 
 TTL_S = 300

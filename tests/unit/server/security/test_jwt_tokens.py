@@ -27,7 +27,8 @@ from raftkv.config.compound import parse_auth_token
 from raftkv.errors import StartError
 from raftkv.server.security import jwt_tokens as module
 from raftkv.server.security.jwt_tokens import JwtTokens, VerifyOnly, load_jwt
-from raftkv.state.auth import Identity, InvalidAuthToken
+from raftkv.state.auth.errors import InvalidAuthToken
+from raftkv.state.auth.identity import Identity
 
 METHODS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 SECRET_METHODS = ("HS256", "HS384", "HS512")

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.transport import KnownDirectories
-from raftkv.state.membership import Member
+from raftkv.server.transport.directories import KnownDirectories
+from raftkv.state.membership.members import Member
 from tests.unit.server.peers_support import GONE, PEER, UNKNOWN, FakeMembers
 
 NEW = Member(PEER, ("http://b:1",))

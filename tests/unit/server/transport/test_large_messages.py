@@ -14,7 +14,7 @@ from raftkv.config.loader import load
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, Message, MessageType
 from raftkv.server.security.tls import load_tls
-from raftkv.server.transport import Link
+from raftkv.server.transport.link import Link
 from raftkv.server.transport.protocol import PROBE
 from tests.support.async_waiting import until
 from tests.support.certificates import Authority

@@ -10,9 +10,9 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.server.transport import Link
 from raftkv.server.transport import link as module
 from raftkv.server.transport import protocol as p
+from raftkv.server.transport.link import Link
 from raftkv.version import RAFTKV_VERSION
 from tests.support.fakes import FakeLoop
 from tests.unit.server.peers_support import ME, MINE, PEER, PEER_DATA, FakeHost, handshake

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from raftkv.raft import ConfState, Message, MessageType, Snapshot
-from raftkv.server.transport import Links
 from raftkv.server.transport import links as module
-from raftkv.state.membership import Member
+from raftkv.server.transport.links import Links
+from raftkv.state.membership.members import Member
 from tests.support.fakes import FakeLoop
 from tests.unit.server.peers_support import ME, MINE
 

@@ -13,11 +13,10 @@ from raftkv.raft import ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.raft.codec import WireError
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import build_routes
-from raftkv.server.transport import Identity
 from raftkv.server.transport import protocol as p
-from raftkv.server.transport.protocol import seal, unseal
+from raftkv.server.transport.protocol import Identity, seal, unseal
 from raftkv.server.transport.transfers import MAX_MEMBERS
-from raftkv.state.membership import Member
+from raftkv.state.membership.members import Member
 from raftkv.version import RAFTKV_VERSION
 from tests.support.fakes import FakeCall
 from tests.unit.server.peers_support import (

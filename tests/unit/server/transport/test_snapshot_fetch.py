@@ -15,17 +15,15 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Routes, build_routes
-from raftkv.server.transport import (
-    Identity,
-    PeerService,
-    SnapshotServer,
-    fetch_snapshot,
-    snapshot_server,
-)
 from raftkv.server.transport import protocol as p
 from raftkv.server.transport import snapshot_fetch as module
-from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.server.transport import snapshot_server
+from raftkv.server.transport.protocol import Identity
+from raftkv.server.transport.service import PeerService
+from raftkv.server.transport.snapshot_fetch import fetch_snapshot
+from raftkv.server.transport.snapshot_server import SnapshotServer
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, pack_consistent_index
 from tests.support.async_waiting import until
 from tests.support.patience import EXPIRES_S
 from tests.unit.server.peers_support import (

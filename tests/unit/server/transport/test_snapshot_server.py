@@ -11,9 +11,10 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.transport import SnapshotServer
 from raftkv.server.transport import snapshot_server as module
-from raftkv.storage.backend import SCHEMA_VERSION, BackendError, CorruptionError
+from raftkv.server.transport.snapshot_server import SnapshotServer
+from raftkv.storage.backend.errors import BackendError, CorruptionError
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 from tests.support.fakes import FakeCall, FakeLoop
 
 READER, OTHER = 0xB, 0xC

@@ -5,8 +5,9 @@ from __future__ import annotations
 from base64 import b64encode
 
 from raftkv.pb import auth_pb2, peer_pb2, rpc_pb2
-from raftkv.state.apply import Kind, encode_as_user
-from raftkv.state.auth import ROOT, Identity
+from raftkv.state.apply.batch import Kind, encode_as_user
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import ROOT
 from tests.unit.state.apply.support import Machine, Request, raw
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfChangeTransition, Entry
-from raftkv.state.apply import CORRUPT, NOSPACE, Kind
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.batch import Kind
 from tests.unit.state.apply.support import (
     MEMBER_ID,
     TERM,

@@ -16,26 +16,20 @@ from google.protobuf.message import Message
 from raftkv.pb import peer_pb2, quota_pb2, rpc_pb2
 from raftkv.raft import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType, encode_conf_change
 from raftkv.raft.codec import decode_conf_state, encode_conf_state
-from raftkv.state.apply import (
-    HASHED_RESPONSES,
-    Alarms,
-    Applied,
-    Applier,
-    Growth,
-    Kind,
-    StateMachines,
-    batch_growth,
-    encode_batch,
-    encode_member_change,
-    reserve_record,
-)
-from raftkv.state.apply.batch import requests_in
-from raftkv.state.auth import AuthStore
-from raftkv.state.lease import Lessor
-from raftkv.state.membership import Member, Members
-from raftkv.state.mvcc import RangeQuery, Store
+from raftkv.state.apply.alarms import Alarms
+from raftkv.state.apply.applier import Applier
+from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, encode_batch, requests_in
+from raftkv.state.apply.growth import Growth, batch_growth, reserve_record
+from raftkv.state.apply.member_change import encode_member_change
+from raftkv.state.apply.results import Applied
+from raftkv.state.apply.state_machines import StateMachines
+from raftkv.state.auth.store import AuthStore
+from raftkv.state.lease.lessor import Lessor
+from raftkv.state.membership.members import Member, Members
+from raftkv.state.mvcc.query import RangeQuery
+from raftkv.state.mvcc.store import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.schema import Meta, Tables, pack_u64
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
 from tests.support.store_check import check

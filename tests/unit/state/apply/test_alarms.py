@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.state.apply import CORRUPT, NOSPACE
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.storage.backend.schema import pack_alarm
 from tests.unit.state.apply.support import Machine, alarm, disarm, raise_alarm
 

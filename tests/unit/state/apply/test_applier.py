@@ -9,11 +9,16 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
-from raftkv.state.apply import CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
-from raftkv.state.lease import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
-from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
-from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, times
-from raftkv.storage.backend import Backend, BackendError, Meta, NoSpaceError
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm
+from raftkv.state.lease.errors import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
+from raftkv.state.membership.errors import DataDirectoryChanged, MemberNotFound
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.schema import Meta
 from tests.unit.state.apply.support import (
     MEMBER_ID,
     TERM,

@@ -9,20 +9,12 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.state.apply import (
-    AUTH_CHANGES,
-    CLIENT_KINDS,
-    CORRUPT,
-    NOSPACE,
-    CorruptAlarm,
-    Kind,
-    MalformedEntry,
-    NoSpaceAlarm,
-    Response,
-)
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.batch import AUTH_CHANGES, CLIENT_KINDS, Kind
+from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm
+from raftkv.state.apply.results import Response
 from raftkv.state.apply.txn import OPERATIONS_PER_STEP
-from raftkv.state.auth import (
-    ROOT,
+from raftkv.state.auth.errors import (
     AuthError,
     AuthFailed,
     AuthNotEnabled,
@@ -36,7 +28,9 @@ from raftkv.state.auth import (
     UserExists,
     UserNotFound,
 )
-from raftkv.state.lease import LeaseNotFound, Lessor
+from raftkv.state.auth.store import ROOT
+from raftkv.state.lease.errors import LeaseNotFound
+from raftkv.state.lease.lessor import Lessor
 from tests.unit.state.apply.auth_requests import (
     HASH,
     READ,

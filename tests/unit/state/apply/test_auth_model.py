@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
-from raftkv.state.auth import (
-    ROOT,
+from raftkv.state.auth.errors import (
     AuthError,
     AuthFailed,
     AuthNotEnabled,
@@ -29,6 +28,7 @@ from raftkv.state.auth import (
     UserExists,
     UserNotFound,
 )
+from raftkv.state.auth.store import ROOT
 from tests.support.examples import examples
 from tests.unit.state.apply.auth_requests import (
     NEVER_STALE,

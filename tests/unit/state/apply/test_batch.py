@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from raftkv.state.apply import ITEM_BYTES, Kind, MalformedEntry, decode_batch, encode_batch
-from raftkv.state.apply.batch import HEAD_BYTES, count_requests
+from raftkv.state.apply.batch import HEAD_BYTES, ITEM_BYTES, Kind, count_requests, decode_batch, encode_batch
+from raftkv.state.apply.errors import MalformedEntry
 
 U64 = st.integers(0, 2**64 - 1)
 REQUESTS = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=40)), max_size=8)

@@ -10,9 +10,20 @@ from hypothesis import strategies as st
 
 from raftkv.pb.rpc_pb2 import Compare, PutRequest, RequestOp, TxnRequest
 from raftkv.raft import Entry
-from raftkv.state.apply import Kind, MalformedEntry, batch_growth, decode_batch, encode_as_user, encode_batch
-from raftkv.state.apply.batch import COMPRESSED_VALUES, ENFORCED_QUOTAS, HEAD_BYTES, requests_in, uncompressed_bytes
-from raftkv.state.auth import Identity
+from raftkv.state.apply.batch import (
+    COMPRESSED_VALUES,
+    ENFORCED_QUOTAS,
+    HEAD_BYTES,
+    Kind,
+    decode_batch,
+    encode_as_user,
+    encode_batch,
+    requests_in,
+    uncompressed_bytes,
+)
+from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.apply.growth import batch_growth
+from raftkv.state.auth.identity import Identity
 from raftkv.state.mvcc import compression
 from tests.unit.state.apply.support import MEMBER_ID, TERM, grant, machines, put, txn
 

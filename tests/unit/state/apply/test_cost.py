@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
-from raftkv.state.apply import Kind, encode_as_user, encode_batch
+from raftkv.state.apply.batch import Kind, encode_as_user, encode_batch
 from raftkv.state.apply.quota import highest_cost
-from raftkv.state.auth import Identity
+from raftkv.state.auth.identity import Identity
 
 PUT = rpc_pb2.PutRequest(key=b"key", value=b"value")
 PUT_OP = rpc_pb2.RequestOp(request_put=PUT)

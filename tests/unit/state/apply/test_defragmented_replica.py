@@ -6,11 +6,12 @@ import random
 
 import pytest
 
-from raftkv.state.apply import Policy, prefix_quotas
+from raftkv.state.apply import prefix_quotas
+from raftkv.state.apply.applier import Policy
 from raftkv.state.lease import lessor
 from raftkv.state.mvcc import writer
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Defragmentation
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.version import QUOTAS_VERSION
 from tests.unit.state.apply import test_prefix_quotas as quota_tests
 from tests.unit.state.apply.support import Machine, compact, machines

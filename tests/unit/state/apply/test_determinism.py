@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.raft import Entry
-from raftkv.state.apply import Applied
+from raftkv.state.apply.results import Applied
 from tests.support.examples import examples
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import Machine, machines, plain

@@ -8,7 +8,9 @@ from random import Random
 import pytest
 
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.state.apply import Kind, Policy, batch_growth
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.growth import batch_growth
 from raftkv.state.mvcc.blocks import Blocks
 from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
 from raftkv.steps import run_to_end

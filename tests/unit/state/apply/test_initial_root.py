@@ -3,8 +3,9 @@
 import pytest
 
 from raftkv.server.root_login import enabling_requests
-from raftkv.state.apply import Kind, Response
-from raftkv.state.auth import ROOT
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.results import Response
+from raftkv.state.auth.store import ROOT
 from raftkv.version import PROTOCOL_VERSION
 from tests.unit.state.apply.auth_requests import add_user, as_user, change_password, delete_role, delete_user, disable
 from tests.unit.state.apply.support import Machine, Request, delete, grant, put

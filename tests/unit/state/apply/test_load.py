@@ -13,9 +13,13 @@ import pytest
 from hypothesis import given, settings
 
 from raftkv.raft import ConfState, Entry
-from raftkv.state.apply import CORRUPT, NOSPACE, Applier, Kind, NoSpaceAlarm
-from raftkv.state.lease import NotPrimaryLessor
-from raftkv.storage.backend import Meta, SchemaError
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.applier import Applier
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.errors import NoSpaceAlarm
+from raftkv.state.lease.errors import NotPrimaryLessor
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.schema import Meta
 from tests.support.examples import examples
 from tests.support.store_check import check
 from tests.unit.state.apply.logs import logs

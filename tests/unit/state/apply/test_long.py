@@ -10,9 +10,14 @@ from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
-from raftkv.state.apply import Applied, Kind, Policy, ReadOnlyTxn, applier
+from raftkv.state.apply import applier
 from raftkv.state.apply import txn as transactions
-from raftkv.state.lease import LeaseNotFound, lessor
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.read_only_txn import ReadOnlyTxn
+from raftkv.state.apply.results import Applied
+from raftkv.state.lease import lessor
+from raftkv.state.lease.errors import LeaseNotFound
 from raftkv.state.mvcc import range_cache, writer
 from raftkv.state.mvcc.long_writer import MAX_SPANS
 from raftkv.steps import run_to_end

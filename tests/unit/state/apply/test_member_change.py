@@ -22,11 +22,12 @@ from raftkv.raft import (
     decode_conf_change,
 )
 from raftkv.raft.confchange import apply_change, check
-from raftkv.state.apply import CORRUPT, NOSPACE, Applied, MalformedEntry, Response, encode_member_change
-from raftkv.state.apply.member_change import decode_member_change
-from raftkv.state.membership import (
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.apply.member_change import decode_member_change, encode_member_change
+from raftkv.state.apply.results import Applied, Response
+from raftkv.state.membership.errors import (
     ImpossibleChange,
-    Member,
     MemberExists,
     MemberNotFound,
     MemberNotLearner,
@@ -35,7 +36,9 @@ from raftkv.state.membership import (
     PeerURLExists,
     TooManyLearners,
 )
-from raftkv.storage.backend import BackendError, Meta
+from raftkv.state.membership.members import Member
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.schema import Meta
 from tests.support.examples import examples
 from tests.unit.state.apply.support import (
     MEMBER_ID,

@@ -13,7 +13,8 @@ from raftkv.state.apply import offline
 from raftkv.state.apply.growth import batch_growth
 from raftkv.state.apply.offline import apply_offline, commit_offline, reclaim
 from raftkv.state.mvcc.compaction import Compaction
-from raftkv.storage.backend import BackendError, NoSpaceError, WriteTxn
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.space.reservation import Reservation, SpaceTracker
 from tests.unit.state.apply.support import Machine, Request, compact, delete, entry, grant, machines, put, revoke
 

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.state.apply import Kind
+from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc.blocks import Blocks
 from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
 from raftkv.storage.backend.space import reservation

@@ -9,25 +9,25 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry
-from raftkv.state.apply import (
+from raftkv.state.apply import prefix_quotas
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.batch import (
+    COMPRESSED_VALUES,
+    ENFORCED_QUOTAS,
     LOCAL_RESPONSES,
+    QUOTA_MARGINS,
     Kind,
-    Policy,
-    QuotaExceeded,
-    QuotaNotFound,
-    QuotasUnsupported,
-    Response,
-    TooManyQuotas,
     encode_batch,
-    prefix_quotas,
 )
-from raftkv.state.apply.batch import COMPRESSED_VALUES, ENFORCED_QUOTAS, QUOTA_MARGINS
+from raftkv.state.apply.errors import QuotaExceeded, QuotaNotFound, QuotasUnsupported, TooManyQuotas
+from raftkv.state.apply.results import Response
 from raftkv.state.apply.store_hash import hash_store
-from raftkv.state.lease import LeaseNotFound
-from raftkv.state.mvcc import KeyNotFoundError
+from raftkv.state.lease.errors import LeaseNotFound
+from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.prefix_quotas import MAX_PREFIX_BYTES, MAX_QUOTAS
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Meta, SchemaError
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.schema import Meta
 from raftkv.version import PROTOCOL_VERSION, QUOTAS_VERSION
 from tests.unit.state.apply.support import (
     MEMBER_ID,

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply import Kind, batch_growth
+from raftkv.state.apply.batch import Kind
+from raftkv.state.apply.growth import batch_growth
 from raftkv.state.mvcc.blocks import Blocks
 from tests.unit.state.apply.support import Machine, Request, delete, grant, put, raw, revoke, txn
 

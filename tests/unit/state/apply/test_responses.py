@@ -4,22 +4,17 @@ import pytest
 
 from raftkv.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from raftkv.raft import Entry
-from raftkv.state.apply import (
-    HASHED_RESPONSES,
-    LOCAL_RESPONSES,
-    Kind,
-    Policy,
-    ReadOnlyTxn,
-    Response,
-    ResponseTooLarge,
-    encode_batch,
-    work,
-)
 from raftkv.state.apply import applier as applier_module
-from raftkv.state.apply.errors import TooManyRanges
+from raftkv.state.apply import work
+from raftkv.state.apply.applier import Policy
+from raftkv.state.apply.batch import HASHED_RESPONSES, LOCAL_RESPONSES, Kind, encode_batch
+from raftkv.state.apply.errors import ResponseTooLarge, TooManyRanges
+from raftkv.state.apply.read_only_txn import ReadOnlyTxn
 from raftkv.state.apply.responder import UNLIMITED
+from raftkv.state.apply.results import Response
 from raftkv.state.apply.txn import KEYS_PER_STEP
-from raftkv.state.mvcc import FutureRevisionError, Writer
+from raftkv.state.mvcc.errors import FutureRevisionError
+from raftkv.state.mvcc.writer import Writer
 from raftkv.steps import run_to_end
 from tests.unit.state.apply.support import MEMBER_ID, TERM, Machine, delete, put, txn
 

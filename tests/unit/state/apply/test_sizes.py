@@ -9,13 +9,15 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.prefix_tree import PrefixTree
-from raftkv.state.apply import Policy, ReadOnlyTxn, batch_growth
 from raftkv.state.apply import txn as transactions
+from raftkv.state.apply.applier import Policy
 from raftkv.state.apply.errors import TooManyRanges
+from raftkv.state.apply.growth import batch_growth
+from raftkv.state.apply.read_only_txn import ReadOnlyTxn
 from raftkv.state.apply.response_size import ResponseSize
-from raftkv.state.mvcc import RangeQuery, blocks, scan
+from raftkv.state.mvcc import blocks, scan
 from raftkv.state.mvcc.children import list_children
-from raftkv.state.mvcc.query import DESCEND, VALUE, Filters
+from raftkv.state.mvcc.query import DESCEND, VALUE, Filters, RangeQuery
 from raftkv.state.mvcc.usage import count_usage
 from raftkv.steps import run_to_end
 from tests.support.store_check import check

@@ -14,15 +14,15 @@ from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryType
-from raftkv.state.apply import NoSpaceAlarm, RecentHashes, Response, first_difference
 from raftkv.state.apply.applier import REJECTIONS
-from raftkv.state.apply.state_hash import mix, sum_of
-from raftkv.state.lease import LeaseNotFound
-from raftkv.state.membership import Member
-from raftkv.state.mvcc import Writer
+from raftkv.state.apply.errors import NoSpaceAlarm
+from raftkv.state.apply.results import Response
+from raftkv.state.apply.state_hash import RecentHashes, first_difference, mix, sum_of
+from raftkv.state.lease.errors import LeaseNotFound
+from raftkv.state.membership.members import Member
 from raftkv.state.mvcc.userkeys import get_record
-from raftkv.storage.backend import Meta
-from raftkv.storage.backend.schema import REVISION_BYTES, pack_u64
+from raftkv.state.mvcc.writer import Writer
+from raftkv.storage.backend.schema import REVISION_BYTES, Meta, pack_u64
 from tests.support.examples import examples
 from tests.support.tables import overwrite
 from tests.unit.state.apply.logs import logs

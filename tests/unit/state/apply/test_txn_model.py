@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from raftkv.api.txn_check import TxnSummary, check_txn
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply import ReadOnlyTxn
 from raftkv.state.apply import read_only_txn as module
 from raftkv.state.apply import txn as txn_module
-from raftkv.state.mvcc import MvccError
+from raftkv.state.apply.read_only_txn import ReadOnlyTxn
 from raftkv.state.mvcc import scan as scan_module
+from raftkv.state.mvcc.errors import MvccError
 from tests.support.examples import examples
 from tests.unit.state.apply.support import Machine, compact, delete, grant, outcome, put, raw, txn
 from tests.unit.state.apply.txn_model import Model

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.state.lease import LeaseNotFound
-from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError
+from raftkv.state.lease.errors import LeaseNotFound
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError
 
 Compare = rpc_pb2.Compare
 KeyValue = kv_pb2.KeyValue

@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.pb import auth_pb2
-from raftkv.state.auth import ROOT, AuthStore, Identity, PermissionDenied
+from raftkv.state.auth.errors import PermissionDenied
+from raftkv.state.auth.identity import Identity
+from raftkv.state.auth.store import ROOT, AuthStore
 from tests.support.tables import open_tables
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE

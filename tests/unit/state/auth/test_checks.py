@@ -6,17 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.state.auth import (
-    NO_IDENTITY,
-    ROOT,
-    AuthError,
-    AuthOldRevision,
-    AuthStore,
-    Identity,
-    PermissionDenied,
-    UserEmpty,
-    UserNotFound,
-)
+from raftkv.state.auth.errors import AuthError, AuthOldRevision, PermissionDenied, UserEmpty, UserNotFound
+from raftkv.state.auth.identity import NO_IDENTITY, Identity
+from raftkv.state.auth.store import ROOT, AuthStore
 from tests.unit.state.auth.support import NEVER_STALE, READ, READWRITE, WRITE, Disk, allows, by, permission
 
 Check = Callable[[AuthStore, Identity], None]

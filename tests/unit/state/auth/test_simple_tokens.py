@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.state.auth import DEFAULT_TOKEN_TTL_S, SimpleTokens
+from raftkv.state.auth.tokens import DEFAULT_TOKEN_TTL_S, SimpleTokens
 
 
 def test_lifetime_starts_with_the_next_call_that_passes_in_the_time() -> None:

@@ -8,11 +8,9 @@ from typing import Any
 import pytest
 
 from raftkv.pb import auth_pb2
-from raftkv.state.auth import (
-    ROOT,
+from raftkv.state.auth.errors import (
     AuthError,
     AuthFailed,
-    AuthStore,
     InvalidAuthManagement,
     PermissionNotGranted,
     RoleEmpty,
@@ -22,7 +20,8 @@ from raftkv.state.auth import (
     RootUserNotExist,
     UserNotFound,
 )
-from raftkv.storage.backend import SchemaError
+from raftkv.state.auth.store import ROOT, AuthStore
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import Meta, short_key
 from tests.unit.state.auth.support import READ, READWRITE, WRITE, Disk, listed, permission
 

@@ -14,8 +14,8 @@ from raftkv.state.etcdfiles.buckets import REVISION
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.membership import read_membership
-from raftkv.storage.backend import Meta
 from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.unit.state.etcdfiles.test_writer import save
 

@@ -10,20 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.state.lease import (
-    MAX_TTL_S,
-    LeaseExists,
-    LeaseExpired,
-    LeaseNotFound,
-    LeaseTTLTooLarge,
-    Lessor,
-    NotPrimaryLessor,
-    deadlines,
-    expiry,
-    granted_ttl_s,
-    min_ttl_s,
-)
+from raftkv.state.lease import deadlines, expiry
 from raftkv.state.lease import lessor as module
+from raftkv.state.lease.errors import LeaseExists, LeaseExpired, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
+from raftkv.state.lease.lessor import Lessor
+from raftkv.state.lease.ttl import MAX_TTL_S, granted_ttl_s, min_ttl_s
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.errors import SchemaError
 from tests.support.store_writes import revoke_lease

@@ -13,8 +13,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from raftkv.state.lease import LeaseExists, LeaseExpired, LeaseNotFound, Lessor
+from raftkv.state.lease.errors import LeaseExists, LeaseExpired, LeaseNotFound
 from raftkv.state.lease.expiry import REVOKE_RETRY_S
+from raftkv.state.lease.lessor import Lessor
 from raftkv.steps import run_to_end
 from tests.support.examples import examples
 from tests.support.store_writes import revoke_lease

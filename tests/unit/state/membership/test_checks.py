@@ -15,19 +15,9 @@ from typing import Any, NamedTuple, cast
 
 import pytest
 
-from raftkv.state.membership import (
-    LearnerNotReady,
-    Links,
-    Member,
-    MemberNotFound,
-    Members,
-    NotEnoughStarted,
-    UnhealthyCluster,
-    check_add,
-    check_promote,
-    check_remove,
-)
-from raftkv.state.membership.checks import can_replace
+from raftkv.state.membership.checks import Links, can_replace, check_add, check_promote, check_remove
+from raftkv.state.membership.errors import LearnerNotReady, MemberNotFound, NotEnoughStarted, UnhealthyCluster
+from raftkv.state.membership.members import Member, Members
 
 Rejection = type[Exception] | None
 

@@ -1,6 +1,6 @@
 """Ids that the members of a new cluster compute independently: CL-04, CL-05."""
 
-from raftkv.state.membership import added_member_id, cluster_id, member_id, replaces_voter, successor_id, token_id
+from raftkv.state.membership.ids import added_member_id, cluster_id, member_id, replaces_voter, successor_id, token_id
 
 TOKEN = "etcd-cluster"
 

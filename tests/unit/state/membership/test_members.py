@@ -9,16 +9,9 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.state.membership import (
-    Member,
-    MemberExists,
-    MemberNotFound,
-    MemberNotLearner,
-    MemberRemoved,
-    Members,
-    PeerURLExists,
-)
-from raftkv.storage.backend import SchemaError
+from raftkv.state.membership.errors import MemberExists, MemberNotFound, MemberNotLearner, MemberRemoved, PeerURLExists
+from raftkv.state.membership.members import Member, Members
+from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import pack_u64
 from tests.support.tables import open_tables
 

@@ -11,10 +11,11 @@ from dataclasses import dataclass, field
 import google_crc32c
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.state.mvcc import RangeQuery, RangeResult, Store, Writer
 from raftkv.state.mvcc.codec import KeyState
-from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION
-from raftkv.state.mvcc.scan import RangeScan
+from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION, RangeQuery
+from raftkv.state.mvcc.scan import RangeResult, RangeScan
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.writer import Writer
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from tests.support.store_check import check

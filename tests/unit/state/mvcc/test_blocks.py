@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from raftkv.state.mvcc import RangeQuery, blocks
+from raftkv.state.mvcc import blocks
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.scan import RangeScan
 from raftkv.storage.backend.errors import SchemaError
 from tests.unit.state.mvcc.support import Disk

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.state.mvcc import CompactedError, FutureRevisionError
 from raftkv.state.mvcc.codec import event_key
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from tests.unit.state.mvcc.support import Disk
 
 

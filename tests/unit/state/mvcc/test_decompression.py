@@ -7,11 +7,13 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.mvcc import KeyState, RangeQuery, decompression, hashkv, pages, scan
+from raftkv.state.mvcc import decompression, hashkv, pages, scan
+from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.mvcc.compression import COMPRESSED, compress_tail, decompress_tail
 from raftkv.state.mvcc.decompression import MAX_JOBS, Decompression, Worker, join
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.range_cache import RangeCache
-from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.errors import SchemaError
 from tests.support.decompression import Late, Prompt, install
 from tests.unit.state.mvcc.support import Model, Write, response
 

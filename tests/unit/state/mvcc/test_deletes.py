@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.state.mvcc import Writer, writer
+from raftkv.state.mvcc import writer
+from raftkv.state.mvcc.writer import Writer
 from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.schema import Tables, pack_revision
 from tests.support.examples import examples

@@ -9,7 +9,7 @@ import google_crc32c
 import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.state.mvcc import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from tests.support.patience import PATIENCE_S
 from tests.support.store_writes import delete_range
 from tests.unit.state.mvcc.support import Disk

@@ -6,8 +6,9 @@ import random
 
 import pytest
 
-from raftkv.state.mvcc import Filters, RangeQuery, scan
+from raftkv.state.mvcc import scan
 from raftkv.state.mvcc.list_counts import MAX_KEY_BYTES, MAX_LISTS, ListCounts
+from raftkv.state.mvcc.query import Filters, RangeQuery
 from tests.unit.state.mvcc.support import response, run
 from tests.unit.state.mvcc.test_scan import fill, steps
 

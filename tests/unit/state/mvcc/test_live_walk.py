@@ -12,11 +12,11 @@ from raftkv.state.apply.prefix_quotas import Tally
 from raftkv.state.apply.response_size import ResponseSize
 from raftkv.state.apply.txn import Snapshot, choose
 from raftkv.state.apply.work import WorkBudget
-from raftkv.state.mvcc import Filters, RangeQuery, blocks, scan
+from raftkv.state.mvcc import blocks, scan
 from raftkv.state.mvcc.children import find_keys, list_children
 from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.prefix_quotas import PrefixQuota, PrefixQuotas
-from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, MOD
+from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, MOD, Filters, RangeQuery
 from raftkv.state.mvcc.records import is_live
 from raftkv.state.mvcc.watch.range_index import EVERYTHING
 from raftkv.steps import run_to_end

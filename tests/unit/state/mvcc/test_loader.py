@@ -10,10 +10,11 @@ from random import Random
 import pytest
 import zstandard
 
-from raftkv.state.mvcc import Store, compression, loader
+from raftkv.state.mvcc import compression, loader
 from raftkv.state.mvcc.codec import DELETE_TYPE, encode_kv, key_value, parse_event, put_head_bytes
 from raftkv.state.mvcc.compression import compress_event, decompress_event
 from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
+from raftkv.state.mvcc.store import Store
 from raftkv.state.mvcc.userkeys import walk
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.schema import unpack_revision

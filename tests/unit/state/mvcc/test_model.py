@@ -8,12 +8,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, RangeQuery, Writer
 from raftkv.state.mvcc import blocks as blocks_module
 from raftkv.state.mvcc import hashkv as hashkv_module
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc import sort as ordering_module
 from raftkv.state.mvcc.codec import KeyState, parse_event
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError
+from raftkv.state.mvcc.query import RangeQuery
+from raftkv.state.mvcc.writer import Writer
 from raftkv.storage.backend.schema import pack_revision, unpack_revision
 from tests.support.examples import examples
 from tests.support.store_writes import delete_range, new_writer

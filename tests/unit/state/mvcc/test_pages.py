@@ -7,8 +7,11 @@ import random
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.mvcc import CompactedError, FutureRevisionError, RangePages, RangeQuery, chunk_reader
+from raftkv.state.mvcc import chunk_reader
 from raftkv.state.mvcc import pages as pages_module
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.pages import RangePages
+from raftkv.state.mvcc.query import RangeQuery
 from tests.unit.state.mvcc.support import Disk
 
 LONG = b"k" * 1200

@@ -4,8 +4,9 @@ import random
 
 import pytest
 
-from raftkv.state.mvcc import RangeQuery, range_cache, scan
+from raftkv.state.mvcc import range_cache, scan
 from raftkv.state.mvcc.codec import encode_kv
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.steps import run_to_end
 from tests.support.call_count import calls_during

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.state.mvcc import Filters, RangeQuery, blocks, chunk_reader, pages, range_cache
+from raftkv.state.mvcc import blocks, chunk_reader, pages, range_cache
 from raftkv.state.mvcc import scan as scan_module
-from raftkv.state.mvcc.query import DESCEND, VALUE
+from raftkv.state.mvcc.query import DESCEND, VALUE, Filters, RangeQuery
 from tests.unit.state.mvcc.support import Disk, response
 
 

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc import sort as module
+from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.sort import KV_OVERHEAD_BYTES, Backwards, Ordering, SortedRuns
 from tests.support.examples import examples
 from tests.unit.state.mvcc.support import Disk, response

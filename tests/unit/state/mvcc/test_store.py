@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.mvcc import CompactedError, Filters, FutureRevisionError, KeyNotFoundError, RangeQuery
 from raftkv.state.mvcc.codec import parse_event
-from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VERSION
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError
+from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VERSION, Filters, RangeQuery
 from tests.support.store_writes import delete_range
 from tests.unit.state.mvcc.support import Disk, response, run
 

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.state.mvcc.watch import RevisionEvents, WatchHub, WatchRangeEmptyError, WatchStartError, catchup, watchers
+from raftkv.state.mvcc.watch import catchup, watchers
 from raftkv.state.mvcc.watch import hub as hub_module
-from raftkv.state.mvcc.watch.events import SharedEvent, encode_events
+from raftkv.state.mvcc.watch.events import RevisionEvents, SharedEvent, encode_events
+from raftkv.state.mvcc.watch.hub import WatchHub, WatchStartError
+from raftkv.state.mvcc.watch.range_index import WatchRangeEmptyError
 from tests.support.call_count import calls_during
 from tests.unit.state.mvcc.watch_history import PUT, RecordingSink, WatchedHistory, parsed_events
 

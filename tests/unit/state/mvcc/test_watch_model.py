@@ -12,7 +12,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, catchup, hub
+from raftkv.state.mvcc.watch import catchup, hub
+from raftkv.state.mvcc.watch.events import EventBatch
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.state.mvcc.watch.watchers import Watcher
 from tests.support.examples import examples
 from tests.unit.state.mvcc.watch_history import DELETE, PUT, Change, RecordingSink, WatchedHistory, parsed_events
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.state.mvcc import Store
-from raftkv.state.mvcc.watch import WatchHub
-from raftkv.storage.backend import Backend
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.watch.hub import WatchHub
+from raftkv.storage.backend.backend import Backend
 from tests.support.store_writes import delete_range, new_writer
 from tests.unit.state.mvcc.watch_history import RecordingSink
 

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 import lmdb
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.state.mvcc import Change as StoredChange
-from raftkv.state.mvcc.watch import EventBatch, RevisionEvents, Watcher
+from raftkv.state.mvcc.watch.events import EventBatch, RevisionEvents
+from raftkv.state.mvcc.watch.watchers import Watcher
+from raftkv.state.mvcc.writer import Change as StoredChange
 from raftkv.storage.backend.checksums import NO_PREVIOUS
 from raftkv.storage.backend.schema import pack_revision
 from tests.support.tables import open_tables

@@ -7,7 +7,7 @@ import os
 import signal
 from pathlib import Path
 
-from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 
 
 def die(*_arguments: str) -> None:

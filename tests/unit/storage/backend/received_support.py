@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from raftkv.storage.backend import Backend, Expected, Meta, ReceivedSnapshot, SnapshotReader, resolve_received
-from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import Meta, pack_consistent_index, pack_u64
+from raftkv.storage.backend.snapshot.reader import SnapshotReader
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, resolve_received
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, StoreInfo
 from raftkv.system.paths import sync_directory
 from tests.unit.storage.backend.support import Stores, fill

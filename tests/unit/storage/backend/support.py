@@ -8,7 +8,8 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from raftkv.storage.backend import Backend, NoSpaceError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import NoSpaceError
 
 _NAME_STEPS = ("rename", "link", "unlink", "mkdir", "rmdir", "open")
 _FILE_STEPS = ("fsync", "fdatasync", "ftruncate", "posix_fallocate", "pwrite")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.files import open_without_atime
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.snapshot.child_process import run_in_child
 from tests.unit.storage.backend import child_support
 

@@ -12,13 +12,22 @@ import lmdb
 import pytest
 
 from raftkv.state.apply.store_hash import hash_store
-from raftkv.state.mvcc import RangeQuery, Store
+from raftkv.state.mvcc.query import RangeQuery
+from raftkv.state.mvcc.store import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import BackendError, CorruptionError, ReadTxn, Tables, install
-from raftkv.storage.backend.durability.datadir import stage_next
+from raftkv.storage.backend.durability.datadir import install, stage_next
 from raftkv.storage.backend.environment import open_db
-from raftkv.storage.backend.integrity import check_directory
-from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, DUP_TABLES, REVISION_BYTES, pack_revision, pack_u64
+from raftkv.storage.backend.errors import BackendError, CorruptionError
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.integrity.check import check_directory
+from raftkv.storage.backend.schema import (
+    CURRENT_HEADER_BYTES,
+    DUP_TABLES,
+    REVISION_BYTES,
+    Tables,
+    pack_revision,
+    pack_u64,
+)
 from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from raftkv.storage.upgrade import conversion, convert_directory, has_old_store, open_saved

@@ -14,10 +14,12 @@ from unittest.mock import Mock
 import lmdb.verify
 import pytest
 
-from raftkv.state.mvcc import RangeQuery, Store
-from raftkv.storage.backend import Backend, CorruptionError
+from raftkv.state.mvcc.query import RangeQuery
+from raftkv.state.mvcc.store import Store
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.corruption import corruption_in
-from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.backend.lmdb_file import (
     BRANCH_PAGE,
     FIXED_PAGE,

@@ -14,8 +14,10 @@ from typing import NamedTuple
 
 import pytest
 
-from raftkv.storage.backend import Backend, Meta, NoSpaceError, install
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 
@@ -184,7 +186,8 @@ def test_install_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores) -
 FILL_THE_DISK = """
 import sys
 from pathlib import Path
-from raftkv.storage.backend import Backend, NoSpaceError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import NoSpaceError
 backend = Backend.open(Path(sys.argv[1]), reserve_step_bytes=1 << 20)
 done = 0
 try:

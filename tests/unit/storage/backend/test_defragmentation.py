@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
-from raftkv.storage.backend.schema import pack_revision
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.schema import Tables, pack_revision
 from raftkv.storage.backend.snapshot import defragmentation
 from raftkv.storage.backend.snapshot.child_process import Cancellation
 from raftkv.system.sparse import allocated_bytes

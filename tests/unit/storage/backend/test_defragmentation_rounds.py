@@ -10,9 +10,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.storage.backend import Backend, BackendError, CorruptionError, Defragmentation, NoSpaceError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.backend.snapshot import changes, defragmentation, verification
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 from tests.unit.storage.backend.test_defragmentation import everything, revisions
 

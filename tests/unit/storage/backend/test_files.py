@@ -13,7 +13,9 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.server.maintenance.disk_space import AHEAD_BYTES
-from raftkv.storage.backend import Backend, NoSpaceError, install
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.storage.backend.pins import MAX_PINS
 from raftkv.storage.backend.space import copy_on_write, reader_table, volume
 from raftkv.storage.backend.space.extents import blocks_end, has_shared_blocks
@@ -141,7 +143,8 @@ def test_every_slot_of_the_reader_table_has_a_block(tmp_path: Path, stores: Stor
 _READ_ON_A_FULL_DISK = """
 import sys
 from pathlib import Path
-from raftkv.storage.backend import Backend, TooManyPinsError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import TooManyPinsError
 from raftkv.storage.backend.space import reader_table
 reader_table.MEMORY_DIRECTORY = "/nonexistent"
 disk = Path(sys.argv[1])

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend, BackendError, TooManyPinsError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError, TooManyPinsError
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 

@@ -9,17 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import (
-    Backend,
-    BackendError,
-    Meta,
-    PinsOpenError,
-    ReceivedSnapshot,
-    TooManyPinsError,
-    resolve_received,
-)
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.durability import datadir
-from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.errors import BackendError, PinsOpenError, TooManyPinsError
+from raftkv.storage.backend.schema import Meta, pack_consistent_index, pack_u64
+from raftkv.storage.backend.snapshot.received import ReceivedSnapshot, resolve_received
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 from tests.unit.storage.backend.received_support import (

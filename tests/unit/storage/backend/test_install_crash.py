@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, Meta, ReceivedSnapshot
-from raftkv.storage.backend.schema import pack_u64
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import Meta, pack_u64
+from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
 from tests.unit.storage.backend.power_disk import PowerDisk
 from tests.unit.storage.backend.received_support import (
     AFTER,

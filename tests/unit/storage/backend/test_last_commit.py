@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, Meta, forget_commits, last_applied
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.integrity.last_commit import forget_commits, last_applied
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.unit.storage.backend.received_support import (
     POSITION,

@@ -12,7 +12,8 @@ from types import SimpleNamespace
 import lmdb
 import pytest
 
-from raftkv.storage.backend import Backend, CorruptionError, LimitError, NoSpaceError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import CorruptionError, LimitError, NoSpaceError
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.space import reservation
 from raftkv.storage.backend.space.map_size import DEFAULT_BYTES, MAX_BYTES, choose_map_size

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.snapshot import live_store
 
 

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, BackendError, Meta
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 
 
 def _put(backend: Backend, key: bytes) -> None:

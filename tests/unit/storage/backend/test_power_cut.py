@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, BackendError, CorruptionError, Meta, install
+from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.durability import checkpoint_file as checkpoint_module
 from raftkv.storage.backend.durability import datadir as datadir_module
 from raftkv.storage.backend.durability import store_checkpoint as durability_module
@@ -19,7 +19,9 @@ from raftkv.storage.backend.durability.checkpoint_file import (
     read_checkpoint,
     write_checkpoint,
 )
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.errors import BackendError, CorruptionError
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from tests.support.tables import pose_as_format
 from tests.unit.storage.backend.power_disk import PowerDisk
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill

@@ -14,19 +14,10 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from raftkv.storage.backend import (
-    BackendError,
-    CorruptionError,
-    Expected,
-    LockedError,
-    Meta,
-    NoSpaceError,
-    ReceivedSnapshot,
-    resolve_received,
-)
-from raftkv.storage.backend.schema import SCHEMA_VERSION
+from raftkv.storage.backend.errors import BackendError, CorruptionError, LockedError, NoSpaceError
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta
 from raftkv.storage.backend.snapshot import received as received_module
-from raftkv.storage.backend.snapshot.received import received_name
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, received_name, resolve_received
 from raftkv.storage.backend.snapshot.saved_store import StoreInfo
 from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.tables import pose_as_format
@@ -266,7 +257,8 @@ import sys
 from pathlib import Path
 sys.path[:0] = sys.argv[4:]
 from tests.unit.storage.backend.received_support import EXPECTED
-from raftkv.storage.backend import NoSpaceError, ReceivedSnapshot
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
 data = Path(sys.argv[2]).read_bytes()
 received = ReceivedSnapshot(Path(sys.argv[1]) / "snap", len(data))
 received.write(0, data)

@@ -15,7 +15,8 @@ import lmdb
 import pytest
 import zstandard
 
-from raftkv.storage.backend import Backend, CorruptionError
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import (
     SnapshotFile,

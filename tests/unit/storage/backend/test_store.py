@@ -11,20 +11,19 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import (
-    Backend,
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.errors import (
     CorruptionError,
     LockedError,
-    Meta,
     NoSpaceError,
+    OldFormatError,
     PinsOpenError,
     TooManyPinsError,
-    install,
 )
-from raftkv.storage.backend.errors import OldFormatError
 from raftkv.storage.backend.lmdb_file import count_free_pages, free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS
-from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 

@@ -8,12 +8,11 @@ from unittest.mock import Mock
 import lmdb
 import pytest
 
-from raftkv.storage.backend import CorruptionError, install
 from raftkv.storage.backend.checksums import END, Mismatch
 from raftkv.storage.backend.durability.checkpoint_file import write_checkpoint
-from raftkv.storage.backend.durability.datadir import check_data_file, load_checkpoint
+from raftkv.storage.backend.durability.datadir import check_data_file, install, load_checkpoint
 from raftkv.storage.backend.environment import from_lmdb
-from raftkv.storage.backend.errors import BackendError, NewerFormatError
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NewerFormatError
 from raftkv.storage.backend.integrity.check import check_file, salvage_table
 from raftkv.storage.backend.integrity.leaves import Leaves
 from raftkv.storage.backend.integrity.pages import PageWalk
