@@ -1,4 +1,4 @@
-# Two images (docs/operations/containers.md). From the top of the checkout:
+# Two images (docs/operations/images.md). From the top of the checkout:
 #   docker build -f deploy/Dockerfile -t raftkv .                       a member, with defaults for a container
 #   docker build -f deploy/Dockerfile -t raftkv-etcd --target etcd .    a drop-in for etcd's image
 
@@ -34,7 +34,7 @@ RUN python3 -m venv --without-pip /opt/raftkv \
  && python3 -m pip --python /opt/raftkv/bin/python3 install --no-compile --only-binary :all: --require-hashes -r requirements.lock \
  && python3 -m compileall -q --invalidation-mode unchecked-hash /opt/raftkv/lib
 COPY --from=wheel /build/wheels wheels
-COPY deploy/healthcheck.py deploy/certificates.py /opt/raftkv/share/
+COPY deploy/healthcheck.py /opt/raftkv/share/
 # The checkout's file modes depend on its owner's umask, hence chmod.
 RUN python3 -m pip --python /opt/raftkv/bin/python3 install --no-compile --no-deps --no-index wheels/*.whl \
  && python3 -m compileall -q --invalidation-mode unchecked-hash /opt/raftkv/lib/python3*/site-packages/raftkv \

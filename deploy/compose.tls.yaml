@@ -37,7 +37,7 @@ services:
   certificates:
     image: raftkv:local${MYPYC_OPT_LEVEL:-}
     pull_policy: never
-    entrypoint: [python3, /opt/raftkv/share/certificates.py, /certificates, --owner=10001]
+    entrypoint: [raftkv, certs, /certificates, --force, --owner=10001]
     # node1.peer.internal is the name that the others use. In their networks it leads to Toxiproxy, so connections come from
     # an address that is in the certificate. Members check that.
     command:

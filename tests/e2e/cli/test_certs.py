@@ -1,10 +1,8 @@
-"""`raftkv certs`, and deploy/certificates.py, which earlier releases had in its place."""
+"""`raftkv certs`."""
 
 import os
 import re
 import ssl
-import subprocess
-import sys
 import urllib.request
 from datetime import timedelta
 from pathlib import Path
@@ -19,10 +17,9 @@ from raftkv.cli.main import run
 from raftkv.system import certificates
 from raftkv.system.certificates import KeyPair
 from tests.support.cluster import Cluster
-from tests.support.processes import RAFTKV, START_S, clean_environment
+from tests.support.processes import RAFTKV, START_S
 from tests.support.waiting import wait_until
 
-SCRIPT = Path(__file__).parents[3] / "deploy" / "certificates.py"
 MEMBER = "m1=localhost,127.0.0.1"
 DAY = timedelta(days=1)
 
@@ -231,10 +228,3 @@ def test_unusable_directory(certs):
     assert "must be the output directory" in certs("alice", directory=MEMBER, code=2)
     Path("tls").touch()
     assert "cannot create certificates in tls" in certs("alice", code=1)
-
-
-def test_script_of_earlier_releases_still_replaces_without_force(certs):
-    certs(MEMBER)
-    command = (sys.executable, SCRIPT, "tls", f"{MEMBER},db1.example")
-    done = subprocess.run(command, capture_output=True, text=True, env=clean_environment())
-    assert done.stdout.startswith("replaced the certificate in tls/m1"), done.stderr
