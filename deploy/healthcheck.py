@@ -2,17 +2,23 @@
 
     healthcheck.py /livez           that page of its member. A container that runs something else passes
     healthcheck.py --backup PORT    `raftkv backup run` with --listen-metrics on that port
+    healthcheck.py --link PORT      `raftkv link serve` with that control port
 
 Finds the member's address as the member did: from its command, its environment and its configuration file.
 """
 
+import json
 import os
 import re
 import site
+import socket
 import sys
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from queue import SimpleQueue
+from threading import Thread
+from urllib.parse import urlsplit
 
 TIMEOUT_S = 9.0
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -87,11 +93,35 @@ def check_backup(port: int) -> None:
         raise UnhealthyError("the backup has not caught up since its start")
 
 
+def accepts(url: str) -> bool:
+    address = urlsplit(url)
+    try:
+        socket.create_connection((address.hostname, address.port or 0), TIMEOUT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def check_link(port: int) -> None:
+    """Raises UnhealthyError. To a test, a link that leads nowhere would look like a fault that works."""
+    link = json.loads(get("127.0.0.1", port, "/status", ""))
+    if any(faults["cut"] for faults in link["faults"]):
+        return
+    # All at once, because the name of a member that is down may take seconds to fail.
+    results: SimpleQueue[bool] = SimpleQueue()
+    for target in link["targets"]:
+        Thread(target=lambda url: results.put(accepts(url)), args=(target,), daemon=True).start()
+    if not any(results.get() for _ in link["targets"]):
+        raise UnhealthyError(f"the link reaches none of {', '.join(link['targets'])}")
+
+
 def main(arguments: list[str], commands: list[list[str]]) -> str | None:
     """Returns why the check fails."""
     try:
         if arguments[0] == "--backup":
             check_backup(int(arguments[1]))
+        elif arguments[0] == "--link":
+            check_link(int(arguments[1]))
         elif (flags := member_flags(commands)) is not None:
             site.main()  # Compose files run this with -S
             check_member(arguments[0], flags)

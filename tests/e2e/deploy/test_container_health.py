@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,7 +14,9 @@ from pathlib import Path
 import pytest
 
 from deploy import healthcheck
+from raftkv.config.urls import Url
 from raftkv.tools.backup.health import Health, serving_health
+from raftkv.tools.link import remote
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.waiting import wait_until
@@ -117,3 +120,18 @@ async def test_a_backup_is_healthy_from_when_it_has_caught_up_until_it_lags() ->
         assert await problem() is None
         health.heartbeat_s -= 3600
         assert (await problem()).startswith("/health: 503 the backup is ")
+
+
+def test_a_link_is_healthy_only_if_it_reaches_a_member_or_is_cut() -> None:
+    first, second, port = free_port(), free_port(), free_port(3)
+    address, arguments = Url("http", "127.0.0.1", port), ["--link", str(port)]
+    serve = ("link", "serve", f"127.0.0.1:{first},127.0.0.1:{second}", f"--address={address.address}")
+    with subprocess.Popen((sys.executable, "-m", "raftkv", *serve), env=clean_environment()) as link:
+        try:
+            wait_until("it leads nowhere", lambda: "reaches none of" in str(healthcheck.main(arguments, [])))
+            with socket.create_server(("127.0.0.1", second)):
+                assert healthcheck.main(arguments, []) is None
+            remote.call(address, "cut")
+            assert healthcheck.main(arguments, []) is None
+        finally:
+            link.terminate()
