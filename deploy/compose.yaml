@@ -5,7 +5,8 @@
 # Two more services, each of which starts when it is named:
 #   docker compose up continuous-backup client-link
 # The compose.yaml at the top of the checkout includes this file, so `-f deploy/compose.yaml` is the same cluster.
-# Variables belong in deploy/.env, which applies to both. With -f, Compose does not read an .env at the top.
+# Variables belong in deploy/.env, which applies to both. With -f, Compose does not read the .env at the top, into which
+# `cluster.sh up` writes its cluster.
 # deploy/cluster.sh runs these commands, and cuts and delays the links.
 # Clients: 127.0.0.1:2379, :22379 and :32379. Toxiproxy's API :8474, Prometheus :9090, Grafana :3000. All on this machine
 # only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/operations/containers.md.
@@ -19,7 +20,7 @@
 name: raftkv
 
 # Compose records the files that a project was started with, but not the variables. With these labels, cluster.sh and
-# restore.sh can create a container as it was, from any shell.
+# restore.sh can take over a cluster that a plain `docker compose` has started.
 x-variables: &variables
   raftkv.variable.RAFTKV_PORT_1: ${RAFTKV_PORT_1:-}
   raftkv.variable.RAFTKV_PORT_2: ${RAFTKV_PORT_2:-}
@@ -219,7 +220,7 @@ services:
     ports: ["127.0.0.1:${RAFTKV_LINK_PORTS:-2470-2475}:${RAFTKV_LINK_PORTS:-2470-2475}"]
     networks: [clients]
     healthcheck:
-      test: ["CMD", "sh", "-c", 'raftkv link status --address="127.0.0.1:$${PORTS%-*}"']
+      test: ["CMD", "sh", "-c", 'python3 -I -S /opt/raftkv/share/healthcheck.py --link "$${PORTS%-*}"']
       interval: 5s
       timeout: 10s
       retries: 10
@@ -229,7 +230,7 @@ services:
     image: prom/prometheus:v3.13.5
     labels: {raftkv.variable.RAFTKV_PROMETHEUS_PORT: "${RAFTKV_PROMETHEUS_PORT:-}"}
     logging: *logging
-    profiles: [monitoring]
+    profiles: [monitoring, prometheus] # the second, because Grafana's image may be unavailable
     command: ["--config.file=/etc/prometheus/prometheus.yaml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=7d"]
     restart: unless-stopped
     read_only: true
@@ -251,7 +252,7 @@ services:
     image: grafana/grafana:12.1.1
     labels: {raftkv.variable.RAFTKV_GRAFANA_PORT: "${RAFTKV_GRAFANA_PORT:-}"}
     logging: *logging
-    profiles: [monitoring]
+    profiles: [monitoring, grafana]
     restart: unless-stopped
     # Everyone on this machine can view the dashboards. To change something, sign in as admin.
     environment:

@@ -317,7 +317,7 @@ log "hash: $(sort -u "$WORK/hashes"), the same on all $SIZE"
 if [ "$ETCDCTL" ]; then
   ctl 0 snapshot save "$WORK/backup.db" >/dev/null 2>&1 || fail "cannot save a snapshot"
   await "a write after the backup" put 0 smoke/later "written after the backup"
-  ./restore.sh "$WORK/backup.db" -p $PROJECT "${FILES[@]}" >"$WORK/restore.log" 2>&1 || { tail -20 "$WORK/restore.log"; fail "the backup cannot be restored"; }
+  COMPOSE_PROJECT_NAME=$PROJECT ./restore.sh "$WORK/backup.db" >"$WORK/restore.log" 2>&1 || { tail -20 "$WORK/restore.log"; fail "the backup cannot be restored"; }
   for index in "${!NODES[@]}"; do
     await "${NODES[index]} has every write of the backup" has_all_writes "$index"
     ! dump "$index" | grep -q smoke/later || fail "${NODES[index]} has a write that is newer than the backup"

@@ -1,5 +1,5 @@
-"""The parts of cluster.sh and restore.sh that parse, decide or change data.
+"""The parts of cluster.sh and restore.sh that run in a member's container.
 
-The scripts pass each module to the Python of the members' image as `python3 -c TEXT`. That image may be of any release,
-so a module imports only the standard library, and no other module.
+The scripts pass their text as an argument, because a container may be unable to read the checkout. So a module imports
+only the standard library.
 """

@@ -1,4 +1,4 @@
-"""Runs a command of cluster.sh in a member's container: `client.py PORTS etcdctl|status ARGUMENT...`.
+"""Runs a command of cluster.sh in a member's container: `client.py PORTS etcdctl|raftkv|status ARGUMENT...`.
 
 PORTS has a line for each member: its name, and its port on the host.
 """

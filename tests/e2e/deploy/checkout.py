@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import urllib.request
@@ -18,14 +19,21 @@ COMPOSE_WAIT_S = 90
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def copy_sources(directory, docker="docker"):
-    """Copies them so that other users cannot read them, and builds the image if there is none."""
+def copy_sources(directory, docker="docker", must_build=False):
+    """Copies them so that other users cannot read them, and builds the image if there is none.
+
+    The package is then removed, or each `up` would build an image with the label of its test's project.
+    """
     sources = ("compose.yaml", "deploy", "raftkv", "pyproject.toml", "README.md", "LICENSE")
     subprocess.run(("cp", "-r", *sources, directory), cwd=DEPLOY.parent, umask=0o027, check=True)
     if os.getuid() == 0:
         subprocess.run(("chown", "-R", "1000:1000", directory), check=True)
-    build = f"{docker} image inspect raftkv:local$MYPYC_OPT_LEVEL >/dev/null || {docker} compose build"
-    subprocess.run(build, shell=True, cwd=directory)
+    if (
+        must_build
+        or subprocess.run(f"{docker} image inspect raftkv:local$MYPYC_OPT_LEVEL >/dev/null", shell=True).returncode
+    ):
+        subprocess.run((docker, "compose", "build"), cwd=directory, check=True)
+    shutil.rmtree(directory / "raftkv")
 
 
 class Checkout:

@@ -122,9 +122,9 @@ def test_up_names_the_endpoints_and_the_port_that_prometheus_got(checkout):
         assert json.load(response)["data"]["result"][0]["value"][1] == str(checkout.size)
 
 
-def test_compose_takes_over_the_members_of_the_script(checkout):
+def test_a_plain_compose_in_another_shell_means_the_same_cluster(checkout):
     before = checkout.members()
-    done = checkout.run(f"{checkout.compose} up -d --wait")
+    done = checkout.run("env $(compgen -e | sed -nE 's/^(RAFTKV_|COMPOSE_).*/-u &/p') docker compose up -d --wait")
     assert done.returncode == 0, done.stdout
     assert checkout.members() == before
     checkout.cluster("status")

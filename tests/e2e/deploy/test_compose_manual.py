@@ -15,6 +15,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
 CONTAINERS = "docs/operations/containers.md"
+BACKUP = "docs/operations/compose-backup.md"
 RECOVERY = "docs/operations/recovery.md"
 PARTITIONS = "docs/guide/partitions.md"
 PROJECT = re.compile(r"\braftkv5?(?=_data|_clients| serve the)")
@@ -96,22 +97,31 @@ def test_an_application_in_another_project_connects(three):
     check(three, get)
 
 
-def test_a_test_on_the_host_breaks_the_link(three, tmp_path):
+def break_the_link(checkout, tmp_path):
     first = free_port(6)
-    three.environment["RAFTKV_LINK_PORTS"] = f"{first}-{first + 5}"
-    text = re.sub(
-        r":247(\d)", lambda port: f":{first + int(port[1])}", read(three, CONTAINERS, "Break a client's connection")
-    )
+    checkout.environment["RAFTKV_LINK_PORTS"] = f"{first}-{first + 5}"
+    text = read(checkout, CONTAINERS, "Break a client's connection")
+    text = re.sub(r":247(\d)", lambda port: f":{first + int(port[1])}", text)
     text = text.replace("$ etcdctl", f"$ {distro_program('etcdctl', tmp_path)}").replace("Error: ", "...Error: ")
-    for example in examples(text):
-        done = three.run(example.command)
+    steps = examples(text)
+    for example in steps:
+        done = checkout.run(example.command)
         assert example.shows(done.stdout), f"{example.command}\n{done.stdout}"
-    assert f"link        http://127.0.0.1:{first}" in three.output("COMPOSE_PROFILES= deploy/cluster.sh up")
+    checkout.output(steps[1].command)
+    assert checkout.cluster("faults").startswith("client-link: node1 (cut). To undo: ")
+    checkout.cluster("heal")
+    assert checkout.cluster("faults") == "no faults"
+    return first
+
+
+def test_a_test_on_the_host_breaks_the_link(three, tmp_path):
+    port = break_the_link(three, tmp_path)
+    assert f"link        http://127.0.0.1:{port}" in three.output("COMPOSE_PROFILES= deploy/cluster.sh up")
 
 
 def test_a_continuous_backup_undoes_a_mistake_and_goes_on(three):
     try:
-        follow(three, CONTAINERS, "Back up continuously")
+        follow(three, BACKUP, "Back up continuously")
         assert three.cluster("faults") == "no faults"
         three.cluster("down -t 5")
         three.output("COMPOSE_PROFILES= deploy/cluster.sh up")
@@ -120,6 +130,7 @@ def test_a_continuous_backup_undoes_a_mistake_and_goes_on(three):
         assert verified.count("so it never expires") == 1
     finally:
         three.run("docker compose rm -sf continuous-backup; docker volume rm ${COMPOSE_PROJECT_NAME}_continuous-backup")
+        three.run("deploy/cluster.sh remember")
 
 
 def test_a_backup_on_another_disk_outlives_all_volumes(tmp_path):
@@ -149,16 +160,17 @@ def test_two_lost_volumes_are_restored_from_the_survivor(three):
 
 
 def test_a_restore_undoes_the_writes_since_the_backup(three):
-    follow(three, CONTAINERS, "Back up")
-    follow(three, CONTAINERS, "Restore")
+    follow(three, BACKUP, "Back up")
+    follow(three, BACKUP, "Restore")
 
 
-def test_five_members_take_over_the_data_of_three(three, project_of_five):
-    follow(three, CONTAINERS, "Back up")
-    down, *steps = examples(read(project_of_five, CONTAINERS, "Move from three members to five"))
+def test_five_members_take_over_the_data_of_three(three, project_of_five, tmp_path):
+    follow(three, BACKUP, "Back up")
+    down, *steps = examples(read(project_of_five, BACKUP, "Move from three members to five"))
     check(three, down)
     for example in steps:
         check(project_of_five, example)
+    break_the_link(project_of_five, tmp_path)
 
 
 def test_a_minority_of_five_is_stale_until_healed_and_a_delay_is_measured(project_of_five):

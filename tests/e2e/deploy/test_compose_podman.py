@@ -39,9 +39,7 @@ def checkout(tmp_path_factory):
     checkout = OnPodman(tmp_path_factory.mktemp("checkout"), tmp_path_factory.mktemp("bin"))
     if checkout.volumes():
         pytest.skip("needs a Podman without a cluster, but it has volumes of raftkv")
-    copy_sources(checkout.directory, "podman")
-    # The image may be of other sources. With the caller's environment, which names the base.
-    subprocess.run(("podman", "compose", "build"), cwd=checkout.directory, check=True)
+    copy_sources(checkout.directory, "podman", must_build=True)  # the image may be of other sources
     yield checkout
     checkout.cluster("down -v -t 1")
 

@@ -1,156 +1,85 @@
-"""Which project cluster.sh and restore.sh act on, and what they pass to it. Docker is a script that reads two tables.
+"""Which project cluster.sh and restore.sh act on, what they pass to it, and what they write into .env.
 
-BASH32 may name a bash 3.2, the one of macOS, to run the scripts with.
+Docker is fake_docker.sh. BASH32 may name a bash 3.2, the one of macOS, to run the scripts with.
 """
 
 import os
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from raftkv.version import RAFTKV_VERSION
-from tests.e2e.deploy.compose_support import DEPLOY, project
+from tests.e2e.deploy.compose_support import DEPLOY, as_compose_reads, compose_command, project
 from tests.support.processes import clean_environment
 
 pytestmark = pytest.mark.slow
 UP = "up -d --wait node1 node2 node3"
-DOCKER = r"""#!/bin/sh
-project=. service=. state= all= is_service=
-for word; do
-  case $word in
-    label=*.project=*) project="^${word##*=}$" ;;
-    label=*.service=*) service="^${word##*=}$" ;;
-    label=*.oneoff=False) is_service=1 ;;
-    status=*) state=${state:+$state|}${word#*=} all=1 ;;
-    -a | -aq) all=1 ;;
-  esac
-done
-[ "$all" ] || state='running|paused'
-rows() { awk -v p="$project" -v s="$service" -v t="$state" '$1 ~ p && $2 ~ s && $3 ~ t { print '"$1"' }' containers; }
-publish() { ! grep -x "$2" taken && echo "$2" | sed 's/^0$/49152/' >"$1.port"; }
-peers() { seq -s , -f "$(cat "$1.scheme")://node%g.peer.internal:2380" "$(cat "$1.size")"; }
-case $* in
-  run*def?describe*) shift $(($# - 3)); exec "$PYTHON" "$@" ;;
-  run*def?member_data*) for word; do case $word in *:ro) grep -s "^${word%%:*} " data ;; esac; done; exit 0 ;;
-  exec*execvp*) member=$3; shift 4; MEMBER=$member PATH=$PWD/bin:$PATH exec "$PYTHON" "$@" ;;
-  compose*def?swap*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" | head -1 >>changes; exit ;;
-esac
-case $* in
-  *--no-recreate*) echo "$3 $word running" >>containers ;;
-  *'--wait node1'*) grep -q "^$3 node" containers || echo "$3 node2 running" >>containers ;;
-esac
-case $* in
-  'compose version') ;;
-  ps*' -q'* | ps*-aq*) rows '$1 "/" $2' ;;
-  ps*'project"}}') rows '$1'; [ "$is_service" ] || echo raftkv ;; # the label of the image, on `docker run`
-  ps*.State*) rows '$3, $2' ;;
-  ps*config_files*) rows '$2' | sed "s|$| network $(cat files)|" ;;
-  ps*working_dir*) rows '$2, "network deploy"' ;;
-  ps*environment_file*) ;;
-  ps*.ID*) rows '$2, $1 "/" $2' ;;
-  ps*) rows '$2' ;;
-  'volume inspect'*) exit 1 ;;
-  inspect*Binds*)
-    for word; do case $word in */node?) echo "${word#*/}||\"${word%/*}_data${word#*/node}\"" ;; esac; done ;;
-  volume*--format*) exit 125 ;; # as Podman does
-  'volume rm'*) echo "$*" >>changes; sed -i "/^${word%_*} ${word#*_}$/d" volumes ;;
-  volume*) awk -v p="$project" '$1 ~ p { print $1 "_" $2 }' volumes ;;
-  inspect*Env*' shop/'*) echo '[A=b]' ;;
-  inspect*Env*) peers "${word%/*}" ;;
-  inspect*println??value*) cat labels ;;
-  inspect*PortBindings*) printf '%s\n' 'node1 2379' 'node2 22379' 'node3 32379' ;;
-  inspect*Networks*blue/grafana) echo default ;;
-  inspect*Networks*) printf '%s\n' "${word%/*}_clients" "${word%/*}_links1" ;;
-  run*shop_data1*) exit 1 ;;
-  run*--version) echo "raftkv Version: ${IMAGE_VERSION:-0.6.0}" ;;
-  run*faults*) echo 'cut: node1-node2' ;;
-  inspect*'{{.Mounts}} blue/'*) echo '[{bind /src/deploy/prometheus/targets/members.3.yaml}]' ;;
-  port*/prometheus*) echo "127.0.0.1:$(cat prometheus.port)" ;;
-  port*/grafana*) echo "127.0.0.1:$(cat grafana.port)" ;;
-  compose*--no-deps*prometheus) publish prometheus "${RAFTKV_PROMETHEUS_PORT:-9090}" ;;
-  compose*--no-deps*grafana) publish grafana "${RAFTKV_GRAFANA_PORT:-3000}" ;;
-  exec*promtool*) echo '{} => 3' ;;
-  compose*--print-config) [ ! -s deploy/members.env ] || { echo 'raftkv: wrong setting' >&2; exit 2; } ;;
-  compose*--services) echo "$COMPOSE_PROFILES" | sed 's/monitoring/prometheus/' | tr , '\n' ;;
-  compose*'--format json')
-    numbers=$(case $* in *.5.yaml*) seq 5 ;; *) seq 3 ;; esac)
-    printf '{"services": {"grafana": {"ports": [{"published": "3000"}]}'
-    printf ', "prometheus": {"ports": [{"published": "9090"}]}'
-    for n in $numbers; do
-      printf ', "node%s": {"image": "raftkv:local", "environment": {"ETCD_ROOT_PASSWORD": "%s"}' $n "$MEMBERS_PASSWORD"
-      printf ', "volumes": [{"source": "%s", "target": "/var/lib/raftkv"}]}' "$3_${VOLUME:-data}$n"
-    done
-    echo '}}' ;;
-  "compose -p $3 down -v" | "compose -p $3 down -v --rmi local")
-    echo "$*" >>changes; [ "$IN_USE" ] || sed -i "/^$3 /d" volumes ;;
-  'compose -p blue'*config) echo 'name: blue' ;;
-  compose*config) echo "name: ${COMPOSE_PROJECT_NAME:-raftkv}" ;;
-  compose* | exec* | kill*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" >>changes ;;
-esac
-"""
+FIVE = "COMPOSE_FILE=deploy/compose.5.yaml"
 
 
 class Host:
     def __init__(self, directory):
-        self.directory = directory
-        for name in ("containers", "volumes", "changes", "taken", "files", "labels", "backup.db"):
+        self.directory, self.env = directory, directory / ".env"
+        for name in ("containers", "volumes", "data", "changes", "taken", "files", "labels", "backup.db"):
             (directory / name).touch()
-        (directory / "docker").write_text(DOCKER)
-        (directory / "docker").chmod(0o755)
+        shutil.copy(Path(__file__).with_name("fake_docker.sh"), directory / "docker")
         (directory / "bin").mkdir()
         for name in ("raftkv", "etcdctl"):
             (directory / "bin" / name).write_text(f'#!/bin/sh\necho "$MEMBER {name} $*" >>changes\n')
             (directory / "bin" / name).chmod(0o755)
         (directory / "deploy").mkdir()
-        for name in (
-            "cluster.sh",
-            "restore.sh",
-            "project.sh",
-            "started.sh",
-            "in_image",
-            "compose.yaml",
-            "compose.5.yaml",
-        ):
-            (directory / "deploy" / name).symlink_to(DEPLOY / name)
+        (directory / "compose.yaml").symlink_to(DEPLOY.parent / "compose.yaml")
+        for file in (*DEPLOY.glob("*.sh"), *DEPLOY.glob("compose*.yaml"), DEPLOY / "in_image"):
+            (directory / "deploy" / file.name).symlink_to(file)
 
-    def add(self, name, services="", volumes="", state="running"):
+    def add(self, name, services="", volumes="", state="running", is_foreign=False):
+        """`is_foreign`: the containers lack the labels of compose.yaml."""
         with (self.directory / "containers").open("a") as file:
-            file.writelines(f"{name} {each} {state}\n" for each in services.split())
+            file.writelines(f"{name} {each} {state}{' foreign' * is_foreign}\n" for each in services.split())
         with (self.directory / "volumes").open("a") as file:
             file.writelines(f"{name} {each}\n" for each in volumes.split())
 
     def add_cluster(self, name, size=3, is_down=False, lost=(), volume="data", scheme="http"):
-        """`lost`: the numbers of the members that have neither a container nor a volume."""
+        """As a plain `docker compose` or 0.7.0 leaves it. `lost`: members with neither a container nor a volume."""
         numbers = range(1, size + 1)
-        peers = " ".join(f"{scheme}://node{number}.peer.internal" for number in numbers)
         (self.directory / f"{name}.size").write_text(str(size))
         (self.directory / f"{name}.scheme").write_text(scheme)
         for number in sorted(set(numbers) - set(lost)):
             self.add(name, "" if is_down else f"node{number}", f"{volume}{number}")
+            identity = f"/volumes/{name}_{volume}{number}/member/identity"
             with (self.directory / "data").open("a") as file:
-                print(f"{name}_{volume}{number}", peers, file=file)
+                file.writelines(f"{identity}:{scheme}://node{peer}.peer.internal\n" for peer in numbers)
         if not is_down:
             self.add(name, "toxiproxy")
-            (self.directory / "files").write_text("deploy/compose.5.yaml" if size == 5 else "deploy/compose.yaml")
+            (self.directory / "files").write_text("deploy/compose.5.yaml" if size == 5 else "compose.yaml")
 
     def run(self, line, name="", code=0, **variables):
         own = {"DOCKER": "./docker", "COMPOSE": "", "COMPOSE_PROJECT_NAME": name, "COMPOSE_PROFILES": ""}
-        own |= {"PYTHON": sys.executable, "MYPYC_OPT_LEVEL": ""}
+        own |= {"PYTHON": sys.executable}
+        inherited = {key: value for key, value in clean_environment().items() if not key.startswith(("RAFT", "MYPYC"))}
         done = subprocess.run(
             (os.environ.get("BASH32", "bash"), *f"deploy/{line}".split()),
             cwd=self.directory,
-            env=clean_environment() | own | variables,
+            env=inherited | own | variables,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
         )
         assert done.returncode == code, done.stdout + done.stderr
+        assert not list(self.directory.glob(".env.tmp.*"))
         return done.stdout + done.stderr
 
     @property
     def changes(self):
         return (self.directory / "changes").read_text().splitlines()
+
+    @property
+    def current(self):
+        """The settings that a plain `docker compose` gets from .env, as they are written there."""
+        lines = (each.partition(" # ")[0].split("=", 1) for each in self.env.read_text().splitlines())
+        return {name: value[1:-1] for name, value in lines if not name.startswith(("#", "RAFTKV_STARTED_WITH"))}
 
 
 @pytest.fixture
@@ -158,40 +87,38 @@ def host(tmp_path):
     return Host(tmp_path)
 
 
-@pytest.mark.parametrize(
-    "line",
-    ["cluster.sh down -v", "cluster.sh up", "cluster.sh kill 1", "restore.sh backup.db", "restore.sh backup.db -f x"],
-)
+@pytest.mark.parametrize("line", ["cluster.sh down -v", "cluster.sh up", "cluster.sh kill 1", "restore.sh backup.db"])
 @pytest.mark.parametrize(
     ("services", "volumes"),
     [("database", "orders"), ("", "orders"), ("node1", "data1"), ("", "data1 data2 data3"), ("grafana", "grafana")],
 )
 def test_another_application_is_left_alone(host, line, services, volumes):
-    host.add("shop", services, volumes)
+    host.add("shop", services, volumes, is_foreign=True)
     assert "shop is not a raftkv cluster" in host.run(line, "shop", code=1)
     assert host.changes == []
 
 
 @pytest.mark.parametrize("is_down", [False, True])
-def test_a_cluster_with_any_name_can_be_deleted(host, is_down):
-    host.add_cluster("blue", is_down=is_down)
-    host.run("cluster.sh down -v", "blue")
-    assert host.changes == ["compose -p blue down -v"]
+def test_down_deletes_the_cluster_under_any_names_and_nothing_else(host, is_down):
+    host.add_cluster("blue", is_down=is_down, volume="ssd")
+    host.add("blue", "database", "orders", is_foreign=True)
+    assert "kept what is not part of the cluster: database orders" in host.run("cluster.sh down -v", "blue")
+    deletions = [f"volume rm blue_ssd{number}" for number in (1, 2, 3)]
+    assert host.changes == ["COMPOSE_FILE=deploy/compose.yaml -p blue --profile * down -v", *deletions]
 
 
-@pytest.mark.parametrize("service", ["database", "grafana"])
-def test_down_in_a_shared_project_is_limited_to_our_files(host, service):
+@pytest.mark.parametrize("line", ["cluster.sh up", "cluster.sh down -v"])
+def test_the_monitoring_of_another_application_is_left_alone(host, line):
     host.add_cluster("blue")
-    host.add("blue", service, service)
-    host.run("cluster.sh down -v", "blue")
-    deletions = [f"volume rm blue_data{number}" for number in (1, 2, 3)]  # this Compose has deleted none
-    assert host.changes == ["compose -p blue -f deploy/compose.yaml down -v", *deletions]
+    host.add("blue", "grafana", "grafana", is_foreign=True)
+    assert "blue is not a raftkv cluster" in host.run(line, "blue", code=1)
+    assert host.changes == []
 
 
 def test_monitoring_that_compose_down_has_left_can_be_deleted(host):
     host.add("blue", "prometheus", "prometheus")
     host.run("cluster.sh down -v", "blue")
-    assert host.changes == ["compose -p blue down -v"]
+    assert host.changes == ["COMPOSE_FILE=deploy/compose.yaml -p blue --profile * down -v"]
 
 
 @pytest.mark.parametrize(
@@ -199,11 +126,11 @@ def test_monitoring_that_compose_down_has_left_can_be_deleted(host):
 )
 def test_monitoring_moves_off_a_taken_port(host, moved, port, kept):
     host.add_cluster("raftkv")
-    host.add("raftkv", "prometheus grafana")
     (host.directory / "taken").write_text(f"{port}\n")
     said = host.run("cluster.sh up", COMPOSE_PROFILES="monitoring")
     assert f"{moved:11} http://127.0.0.1:49152 (port {port} is taken; RAFTKV_{moved.upper()}_PORT chooses" in said
     assert f"{kept}\n" in said
+    assert host.current == {"COMPOSE_PROFILES": "grafana,prometheus", f"RAFTKV_{moved.upper()}_PORT": "0"}
 
 
 def test_monitoring_that_fails_on_any_port_is_not_blamed_on_the_port(host):
@@ -247,16 +174,18 @@ def test_two_stopped_clusters_need_a_choice(host):
     assert host.changes == []
 
 
-def test_a_container_of_docker_run_is_no_cluster(host):
+def test_neither_a_container_of_docker_run_nor_a_stray_link_is_a_cluster(host):
     host.add_cluster("raftkv5", 5)
+    host.add("raftkv", "client-link")
     assert host.run("cluster.sh name") == "raftkv5\n"
 
 
 def test_down_finds_the_data_of_a_cluster_that_is_down_and_checks_that_it_is_deleted(host):
     host.add_cluster("raftkv", is_down=True)
-    assert "were not deleted: raftkv_data1 raftkv_data2" in host.run("cluster.sh down -v", code=1, IN_USE="yes")
+    assert "raftkv_data1 was not deleted" in host.run("cluster.sh down -v", code=1, IN_USE="yes")
     host.run("cluster.sh down -v --rmi local", code=1, IN_USE="yes")
     host.run("cluster.sh down -v node3")
+    assert not any("volume rm" in each for each in host.changes)
     host.run("cluster.sh down -v")
     assert host.run("cluster.sh down -v") == "there is no cluster\n"
 
@@ -288,13 +217,15 @@ def test_other_mentions_of_a_password_are_no_request(host):
     host.run("cluster.sh up")
 
 
-@pytest.mark.parametrize(("version", "builds"), [("0.6.0", False), ("0.5.0", True), ("0.6.01", True)])
-def test_up_builds_an_image_of_another_version_again(host, version, builds):
+@pytest.mark.parametrize(
+    ("has_sources", "image", "flag", "builds"),
+    [(True, "", "", True), (False, "", "", False), (True, "mine", "", False), (True, "mine", "--build", True)],
+)
+def test_up_builds_the_image_of_this_checkout(host, has_sources, image, flag, builds):
     host.add_cluster("raftkv")
-    (host.directory / "raftkv").mkdir()
-    source = (DEPLOY.parent / "raftkv/version.py").read_text()
-    (host.directory / "raftkv/version.py").write_text(source.replace(f'"{RAFTKV_VERSION}"', '"0.6.0"'))
-    host.run("cluster.sh up", IMAGE_VERSION=version)
+    if has_sources:
+        (host.directory / "raftkv").mkdir()
+    host.run(f"cluster.sh up {flag}", IMAGE=image)
     assert host.changes[0].endswith("build node1") == builds
 
 
@@ -302,6 +233,7 @@ def test_up_starts_the_optional_services_that_are_asked_for_and_resumes_a_backup
     host.add_cluster("raftkv")
     host.run("cluster.sh up", COMPOSE_PROFILES="client-link")
     host.add("raftkv", volumes="continuous-backup")
+    (host.directory / "link").touch()
     assert host.run("cluster.sh faults").startswith("not backing up: ")
     host.run("cluster.sh status", code=6)
     host.run("cluster.sh up")
@@ -311,23 +243,23 @@ def test_up_starts_the_optional_services_that_are_asked_for_and_resumes_a_backup
         "status",
         "node3",
         "continuous-backup",
+        "client-link",
     ]
 
 
 def test_restore_goes_to_the_running_cluster(host):
     host.add_cluster("raftkv", is_down=True)
     host.add_cluster("raftkv5", 5)
-    assert "raftkv5 is running" in host.run("restore.sh backup.db -f deploy/compose.yaml", code=1)
-    assert "data of 5 members" in host.run("restore.sh backup.db -f deploy/compose.yaml", "raftkv5", code=1)
+    assert "raftkv5 is running" in host.run("restore.sh backup.db", "raftkv", code=1)
     assert host.changes == []
     assert "node5: new data is ready" in host.run("restore.sh backup.db")
-    assert {each.split()[2] for each in host.changes if each.startswith("compose -p")} == {"raftkv5"}
+    assert all(each.startswith(f"{FIVE} -p raftkv5 ") for each in host.changes)
 
 
 def test_up_keeps_tls_although_the_certificates_are_lost(host):
     host.add_cluster("blue", is_down=True, scheme="https")
-    host.run("cluster.sh up", "blue")
-    assert host.changes == [f"compose -p blue -f deploy/compose.yaml -f deploy/compose.tls.yaml {UP}"]
+    assert "COMPOSE_FILE is not applied" in host.run("cluster.sh up", "blue", COMPOSE_FILE="deploy/compose.yaml")
+    assert host.changes == [f"COMPOSE_FILE=deploy/compose.yaml:deploy/compose.tls.yaml -p blue {UP}"]
 
 
 @pytest.mark.parametrize("lost", [(2, 3), (4, 5), (1, 5)])
@@ -336,8 +268,7 @@ def test_five_members_stay_five_when_two_are_lost(host, lost, is_down):
     host.add_cluster("blue", 5, is_down, lost)
     assert "blue has the data of 5 members" in host.run("cluster.sh up 3", "blue", code=1)
     host.run("cluster.sh up", "blue")
-    (change,) = host.changes
-    assert change.endswith(f"-f deploy/compose.5.yaml {UP} node4 node5")
+    assert host.changes == [f"{FIVE} -p blue {UP} node4 node5"]
 
 
 @pytest.mark.parametrize("is_down", [False, True])
@@ -347,70 +278,192 @@ def test_three_members_stay_three_when_one_is_lost(host, is_down):
     assert host.changes == []
 
 
-@pytest.mark.parametrize(
-    ("name", "size", "again"), [("raftkv5", 5, "deploy/cluster.sh up 5"), ("raftkv", 3, "deploy/cluster.sh up")]
-)
-def test_down_says_how_to_start_again(host, name, size, again):
-    host.add_cluster(name, size)
-    assert host.run("cluster.sh down").endswith(f"\n  {again}\n")
-    (host.directory / "shop").mkdir()
-    (host.directory / "shop/compose.yaml").touch()
-    (host.directory / "files").write_text("shop/compose.yaml")
-    assert host.run("cluster.sh down").endswith(" -f shop/compose.yaml up -d --wait\n")
-
-
 def test_files_that_do_not_name_the_project_are_not_needed_for_faults(host):
     host.add_cluster("raftkv")
     (host.directory / "compose.override.yaml").write_text("services: {node5: {}}")
     assert host.run("cluster.sh kill 1", COMPOSE="false", COMPOSE_FILE="shop.yaml") == "node1 killed\n"
 
 
-def test_a_member_of_another_cluster_does_not_stop_up(host):
-    host.add_cluster("raftkv", is_down=True)
-    host.add("raftkv", volumes="solo")
-    with (host.directory / "data").open("a") as file:
-        print("raftkv_solo", file=file)
+@pytest.mark.parametrize("is_down", [False, True])
+def test_up_without_a_size_takes_the_only_cluster(host, is_down):
+    host.add_cluster("raftkv5", 5, is_down)
     host.run("cluster.sh up")
-    assert host.changes == [f"compose -p raftkv -f deploy/compose.yaml {UP}"]
-
-
-def test_up_without_a_size_takes_the_running_cluster(host):
-    host.add_cluster("raftkv5", 5)
-    host.run("cluster.sh up")
-    assert host.changes == [f"compose -p raftkv5 --project-directory deploy -f deploy/compose.5.yaml {UP} node4 node5"]
+    assert host.changes == [f"{FIVE} -p raftkv5 {UP} node4 node5"]
 
 
 @pytest.mark.parametrize("line", ["cluster.sh up", "cluster.sh start", "restore.sh backup.db"])
-def test_the_files_and_variables_of_the_start_are_used_or_nothing_changes(host, line):
+def test_the_files_and_variables_of_a_plain_compose_are_used_or_nothing_changes(host, line):
     host.add_cluster("raftkv", lost=[3])
-    (host.directory / "files").write_text("deploy/compose.yaml,my ssd.yaml")
+    (host.directory / "files").write_text("deploy/compose.yaml,ssd.yaml")
     (host.directory / "labels").write_text("raftkv.variable.RAFTKV_PORT_3=4003\n")
-    assert "started with my ssd.yaml, which cannot be read" in host.run(line, code=1)
-    (host.directory / "my ssd.yaml").touch()
-    assert "put the data of node1 into raftkv_ssd1" in host.run(line, code=1, VOLUME="ssd")
-    assert host.changes == []
+    assert "Compose rejects the files of raftkv" in host.run(line, code=1)
+    (host.directory / "ssd.yaml").touch()
+    assert "put the data of node1 into raftkv_ssd1" in host.run(line, code=1, VOLUME="raftkv_ssd")
+    assert (host.changes, host.env.exists()) == ([], False)
     host.run(line)
-    as_started = (
-        "RAFTKV_PORT_3=4003 compose -p raftkv --project-directory deploy -f deploy/compose.yaml -f my ssd.yaml "
-    )
-    assert {each[: len(as_started)] for each in host.changes if "compose -p" in each} == {as_started}
-
-
-def test_a_variable_that_is_set_now_replaces_that_of_the_start(host):
-    host.add_cluster("raftkv")
-    (host.directory / "labels").write_text("raftkv.variable.RAFTKV_PORT_3=4003\n")
-    host.run("cluster.sh up", RAFTKV_PORT_3="5003")
-    (host.directory / "deploy/.env").write_bytes(b"\xef\xbb\xbfexport RAFTKV_PORT_3=5003\r\n")
-    host.run("cluster.sh up")
-    assert [each.split()[0] for each in host.changes] == ["RAFTKV_PORT_3=5003", "compose"]
+    as_started = "RAFTKV_PORT_3=4003 COMPOSE_FILE=deploy/compose.yaml:ssd.yaml -p raftkv "
+    assert {each[: len(as_started)] for each in host.changes} == {as_started}
 
 
 @pytest.mark.parametrize("line", ["cluster.sh up", "restore.sh backup.db"])
 def test_data_that_the_files_do_not_use_is_not_left_behind(host, line):
     host.add_cluster("raftkv", is_down=True, volume="ssd")
-    assert "volume rm raftkv_ssd1 raftkv_ssd2 raftkv_ssd3" in host.run(line, code=1)
+    assert "has data in raftkv_ssd1 raftkv_ssd2 raftkv_ssd3" in host.run(line, code=1)
     assert host.changes == []
-    host.run(line, VOLUME="ssd")
+    host.run(line, VOLUME="raftkv_ssd")
+
+
+# --- .env -------------------------------------------------------------------------------------------------------------
+
+
+def test_each_cluster_keeps_its_own_settings_until_its_data_is_deleted(host):
+    three = {"RAFTKV_PORT_3": "4003", "RAFTKV_ROOT_PASSWORD_FILE": "/a"}
+    host.run("cluster.sh up", **three)
+    host.run("cluster.sh down")
+    assert host.current == three
+    assert "raftkv5 gets no root password, unlike raftkv" in host.run("cluster.sh up 5")
+    assert host.current == {"COMPOSE_FILE": "deploy/compose.5.yaml"}
+    assert host.run("cluster.sh down").endswith("deploy/cluster.sh up 5\n")
+    host.run("cluster.sh up 3")
+    assert host.current == three
+    host.run("cluster.sh down -v")
+    assert host.current == {}
+    host.run("cluster.sh down -v", "raftkv5")
+    assert host.env.read_text() == ""
+
+
+def test_a_name_of_its_own_is_remembered(host):
+    host.run("cluster.sh up 5", "blue")
+    assert host.current == {"COMPOSE_PROJECT_NAME": "blue", "COMPOSE_FILE": "deploy/compose.5.yaml"}
+    assert host.run("cluster.sh name") == "blue\n"
+    host.run("cluster.sh down")
+    host.run("cluster.sh up")
+    assert host.changes[-1] == f"{FIVE} -p blue {UP} node4 node5"
+
+
+def test_up_after_down_returns_to_three_members_that_have_data(host):
+    host.add_cluster("raftkv", is_down=True)
+    host.run("cluster.sh up 5")
+    host.run("cluster.sh down")
+    host.run("cluster.sh up")
+    assert (host.changes[-1], host.current) == (f"-p raftkv {UP}", {})
+
+
+def test_down_asks_before_it_deletes_another_cluster_than_that_of_plain_compose(host):
+    host.run("cluster.sh up 5")
+    host.run("cluster.sh down")
+    host.add_cluster("raftkv")
+    assert "there are several clusters" in host.run("cluster.sh down -v", code=1)
+    assert host.run("cluster.sh name") == "raftkv\n"
+
+
+@pytest.mark.parametrize("lines", [["remember"], ["up"], ["down", "up"]], ids=" ".join)
+def test_the_settings_of_an_earlier_release_are_taken_over(host, lines):
+    host.add_cluster("raftkv5", 5)
+    labels = ("PORT_3=4003", "PORT_4=", "ROOT_PASSWORD_FILE=/a", "REPLACE_LOST_MEMBER=false")
+    (host.directory / "labels").write_text("".join(f"raftkv.variable.RAFTKV_{each}\n" for each in labels))
+    for line in lines:
+        host.run(f"cluster.sh {line}")
+    variables = {"RAFTKV_PORT_3": "4003", "RAFTKV_ROOT_PASSWORD_FILE": "/a"}
+    assert host.current == {"COMPOSE_FILE": "deploy/compose.5.yaml", **variables}
+    assert (host.changes == []) == (lines == ["remember"])
+
+
+def test_down_and_up_bring_toxiproxy_back_unless_up_has_left_it_out(host):
+    direct = "deploy/compose.yaml:deploy/compose.direct.yaml"
+    host.add_cluster("raftkv")
+    (host.directory / "files").write_text(direct.replace(":", ","))
+    host.run("cluster.sh down")
+    host.run("cluster.sh up")
+    assert host.current == {}
+    host.run("cluster.sh up", COMPOSE_FILE=direct)
+    host.run("cluster.sh down")
+    assert host.current == {"COMPOSE_FILE": direct}
+
+
+def test_data_in_directories_is_not_left_behind(host):
+    host.run("cluster.sh up", VOLUME="/ssd", MOUNTED="/ssd")
+    host.run("cluster.sh down", MOUNTED="/ssd")
+    assert "put the data of node1 into raftkv_data1" in host.run("cluster.sh up", code=1)
+    host.run("cluster.sh up", VOLUME="/ssd", MOUNTED="/ssd")
+
+
+def test_data_in_directories_that_an_earlier_release_has_recorded_is_not_left_behind(host):
+    (host.directory / "old-mounts").write_text('node1||[{"Type":"bind","Source":"/ssd1"}] null {}\n')
+    (host.directory / "old-start").write_text("docker compose -f ssd.yaml up -d --wait\n")
+    assert host.run("cluster.sh up", code=1).endswith("\n  docker compose -f ssd.yaml up -d --wait\n")
+    host.run("cluster.sh up", VOLUME="/ssd")
+    assert host.changes == [f"-p raftkv {UP}", "volume rm raftkv_data-is-elsewhere"]
+
+
+def test_a_variable_that_is_set_now_replaces_the_remembered_one(host):
+    host.run("cluster.sh up", RAFTKV_PORT_2="4002", RAFTKV_PORT_3="4003", RAFTKV_COMPILED="0")
+    host.run("cluster.sh up", RAFTKV_PORT_2="", RAFTKV_PORT_3="5003")
+    assert host.current == {"RAFTKV_PORT_3": "5003", "RAFTKV_COMPILED": "0"}
+    (host.directory / "deploy/.env").write_bytes(b"\xef\xbb\xbfexport RAFTKV_PORT_3=6003\r\n")
+    host.run("cluster.sh up --build")
+    assert host.current == {}
+
+
+def test_an_empty_line_of_the_user_does_not_drop_the_password(host):
+    (host.directory / "deploy/.env").write_text('RAFTKV_ROOT_PASSWORD_FILE="" # none yet\n')
+    host.run("cluster.sh up", RAFTKV_ROOT_PASSWORD_FILE="/a")
+    host.run("cluster.sh up")
+    assert host.current == {"RAFTKV_ROOT_PASSWORD_FILE": "/a"}
+
+
+def test_no_secret_is_written(host):
+    names = ("RAFTKV_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD", "RAFTKV_GRAFANA_PASSWORD")
+    host.run("cluster.sh up", **dict.fromkeys(names, "sesame"))
+    assert "sesame" not in host.env.read_text()
+
+
+@pytest.mark.parametrize("is_link", [False, True])
+def test_the_lines_of_the_user_and_the_mode_of_the_file_stay(host, is_link):
+    own = b"\xef\xbb\xbfA='a # b'\r\n\r\n# caf\xe9\nB=\"$A\""
+    file = host.directory / "mine" if is_link else host.env
+    file.write_bytes(own)
+    file.chmod(0o600)
+    if is_link:
+        host.env.symlink_to(file)
+    host.run("cluster.sh up 5")
+    file.write_bytes(file.read_bytes().replace(b"raftkv5\n", b"raftkv5\r\n") + b"C=later\n")
+    host.run("cluster.sh up")
+    assert host.changes[-1].startswith(FIVE)
+    host.run("cluster.sh down -v")
+    assert (file.read_bytes(), file.stat().st_mode & 0o777) == (own + b"\nC=later\n", 0o600)
+    assert host.env.is_symlink() == is_link
+
+
+def test_a_value_of_several_lines_changes_nothing(host):
+    assert "must be one line" in host.run("cluster.sh up", code=2, RAFTKV_SETTINGS="a\nb")
+    assert (host.changes, host.env.exists()) == ([], False)
+
+
+def test_the_cluster_starts_although_the_file_cannot_be_written(host):
+    host.env.mkdir()
+    assert ".env cannot be written" in host.run("cluster.sh up 5")
+
+
+@pytest.mark.docker
+@pytest.mark.parametrize("own", ["", "COMPOSE_PROJECT_NAME=raftkv\nCOMPOSE_FILE=compose.yaml\nRAFTKV_PORT_1=1"])
+def test_compose_reads_what_up_has_written(host, own):
+    command = compose_command()
+    if command is None:
+        pytest.skip("`docker compose` is not installed")
+    host.env.write_text(own)
+    path = "/a b/$x ${y} #z 'q' \"d\" \\n & = é\\"
+    real = {"REAL_COMPOSE": " ".join(command)}
+    host.run("cluster.sh up 5", RAFTKV_ROOT_PASSWORD_FILE=path, RAFTKV_PORT_1="4001", **real)
+    assert as_compose_reads(command, (), host.directory)["services"]["node1"]["ports"][0]["published"] == "4001"
+    host.run("cluster.sh up", **real)
+    read = as_compose_reads(command, (), host.directory)
+    assert read["name"] == "raftkv5"
+    assert read["services"]["node5"]["volumes"][1]["source"] == path.replace("$", "$$")
+    assert read["services"]["node1"]["ports"][0]["published"] == ("1" if own else "4001")
+
+
+# --- other verbs ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("command", ["start", "resume"])
@@ -438,7 +491,8 @@ def test_a_wrong_setting_restarts_no_member(host):
 def test_endpoints_of_the_host_are_translated(host, given, passed):
     host.add_cluster("raftkv")
     host.run(f"cluster.sh etcdctl {given}")
-    assert host.changes == [f"raftkv/node1 etcdctl {passed or given}"]
+    host.run(f"cluster.sh raftkv {given}")
+    assert host.changes == [f"raftkv/node1 {program} {passed or given}" for program in ("etcdctl", "raftkv")]
 
 
 @pytest.mark.parametrize("command", ["faults", "status"])
@@ -447,11 +501,16 @@ def test_each_fault_is_listed_with_the_command_that_undoes_it(host, command):
     host.add("raftkv", "node4", state="restarting")
     host.add("raftkv", "node2", state="paused")
     host.add("raftkv", "node3", state="exited")
-    assert host.run(f"cluster.sh {command}").splitlines()[-5:] == [
+    host.add("raftkv", "client-link")
+    link = ("cut, drops responses", "no fault", "delayed by 5 ms each way")
+    lines = (f"{n}  http://127.0.0.1:247{n} -> http://node{n}:2379  {each}\n" for n, each in enumerate(link, 1))
+    (host.directory / "link").write_text("".join(lines) + "so far: 1 connection cut\n")
+    assert host.run(f"cluster.sh {command}").splitlines()[-6:] == [
         "removed: node5. To undo: deploy/cluster.sh start",
         "stopped: node3. To undo: deploy/cluster.sh start",
         "paused: node2. To undo: deploy/cluster.sh resume",
         "restarting: node4. To see why: deploy/cluster.sh logs",
+        "client-link: node1 (cut, drops responses) node3 (delayed by 5 ms each way). To undo: deploy/cluster.sh heal",
         "cut: node1-node2. To undo: deploy/cluster.sh heal",
     ]
 
@@ -461,7 +520,7 @@ def test_logs_take_members_by_number(host):
     assert "there is no member '9'" in host.run("cluster.sh logs 9", code=2)
     host.run("cluster.sh logs")
     host.run("cluster.sh logs -f 2 toxiproxy")
-    assert host.changes == ["compose -p raftkv logs", "compose -p raftkv logs -f node2 toxiproxy"]
+    assert host.changes == ["-p raftkv logs", "-p raftkv logs -f node2 toxiproxy"]
 
 
 def test_compose_builds_on_the_base_of_the_dockerfile():

@@ -24,7 +24,11 @@ while [ "$1" = -f ] || [ "$1" = -p ] || [ "$1" = --profile ] || [ "$1" = --env-f
 [ "$1" = version ] || echo "$1" >>calls
 case $1 in
   config)
-    if [ "$2" ]; then echo '{"services": {"node1": {}, "node2": {}, "node3": {}}}'; else echo 'name: raftkv'; fi ;;
+    echo '  "services": {'
+    for name in continuous-backup node1 node2 node3; do
+      echo "    \\"$name\\": {"
+      printf '      "%s": "%s"\\n' source "raftkv_$name" target /var/lib/raftkv
+    done ;;
   run)
     while [ "$1" != --entrypoint ]; do shift; done
     program=$2 ETCD_NAME=$3
@@ -32,14 +36,6 @@ case $1 in
     export ETCD_NAME ETCD_DATA_DIR="$PWD/$ETCD_NAME" ETCD_INITIAL_ADVERTISE_PEER_URLS="http://$ETCD_NAME.internal:2380"
     export ETCD_INITIAL_CLUSTER=node1=http://node1.internal:2380,node2=http://node2.internal:2380,node3=http://node3.internal:2380
     exec "$program" "$@" ;;
-esac
-"""
-DOCKER = """\
-#!/bin/sh
-case $* in
-  run*) shift $(($# - 3)); exec python3 "$@" ;;
-  ps*status=running*) echo node1 ;;
-  exec*) cat >/dev/null ;;
 esac
 """
 
@@ -64,20 +60,22 @@ def project(tmp_path: Path) -> Path:
     for member in MEMBERS:
         (tmp_path / member / "member").mkdir(parents=True)
         (tmp_path / member / "member" / "old").touch()
-    for name, script in (("compose", COMPOSE), ("docker", DOCKER)):
-        (tmp_path / name).write_text(script)
-        (tmp_path / name).chmod(0o755)
+    (tmp_path / "compose").write_text(COMPOSE)
+    (tmp_path / "compose").chmod(0o755)
+    (tmp_path / "deploy").mkdir()  # without the developer's .env
+    for name in ("restore.sh", "project.sh", "settings.sh", "in_image"):
+        (tmp_path / "deploy" / name).symlink_to(DEPLOY / name)
     return tmp_path
 
 
 def restore(project: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
     own = {
-        "DOCKER": str(project / "docker"),
+        "DOCKER": "true",
         "COMPOSE": str(project / "compose"),
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
     }
     return subprocess.run(
-        (DEPLOY / "restore.sh", *words),
+        ("deploy/restore.sh", *words),
         cwd=project,
         env=clean_environment() | own,
         capture_output=True,
@@ -92,9 +90,9 @@ def calls(project: Path) -> list[str]:
 
 def test_every_member_gets_the_backup_and_keeps_its_old_data(backup: Path, project: Path) -> None:
     assert backup.stat().st_mode & 0o077 == 0
-    done = restore(project, backup, "-f", "compose.yaml")
+    done = restore(project, backup)
     assert done.returncode == 0, done.stderr
-    assert calls(project) == ["config", "config", *["run"] * 3, "stop", *["run"] * 3, "up"]
+    assert calls(project) == ["config", *["run"] * 3, "stop", *["run"] * 3, "up"]
     for member in MEMBERS:
         volume = project / member
         (before,) = volume.glob("before-*")
@@ -132,7 +130,8 @@ def test_missing_backup_is_reported(project: Path) -> None:
     assert not (project / "calls").exists()
 
 
-def test_usage_is_printed_without_arguments(project: Path) -> None:
-    done = restore(project)
+@pytest.mark.parametrize("words", [(), ("backup.db", "-p", "blue")])
+def test_usage_is_printed_unless_there_is_one_file(project: Path, words: tuple[str, ...]) -> None:
+    done = restore(project, *words)
     assert done.returncode == 2
     assert "deploy/restore.sh backup.db" in done.stdout

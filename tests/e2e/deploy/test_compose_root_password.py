@@ -87,7 +87,7 @@ def test_the_manual_ends_with_a_login_although_there_are_old_volumes(checkout, t
 @pytest.mark.parametrize(
     ("file", "name", "reason"),
     [
-        (".env", "RAFTKV_ROOT_PASSWORD_FILE", ".env asks for a root password"),
+        ("members.env", "RAFTKV_ROOT_PASSWORD_FILE", "members.env asks for a root password"),
         ("", "ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD is set for Compose"),
     ],
 )
@@ -98,7 +98,7 @@ def test_a_password_that_the_members_would_not_get_changes_nothing(checkout, tmp
         (tmp_path / file).write_text(f"{name}=/dev/null\n")
     assert reason in checkout.output(f"{'' if file else f'{name}=guessed'} deploy/cluster.sh up", 1)
     assert checkout.members() == containers
-    (tmp_path / ".env").unlink(missing_ok=True)
+    (tmp_path / "members.env").unlink(missing_ok=True)
     checkout.cluster("up")
     checkout.eventually("status", "The cluster is healthy")
 

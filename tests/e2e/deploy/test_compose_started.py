@@ -157,7 +157,7 @@ def test_up_after_down_finds_the_data_although_volumes_are_missing(started):
     started.remove("", LOST[started.kind][1])
     other_size = 3 if started.size == 5 else 5
     assert f"has the data of {started.size} members" in started.cluster(f"up {other_size}", code=1)
-    started.output(f"{started.variables} deploy/cluster.sh up")
+    started.cluster("up")
     started.check_whole()
 
 
@@ -175,15 +175,16 @@ def test_what_cannot_be_known_changes_nothing(tmp_path):
         before = started.listed("ps")
         assert f"put the data of node2 into {tmp_path}/elsewhere" in started.cluster("up", code=1)
         (tmp_path / "compose.override.yaml").write_text("services: {node1: {mem_limit: 1g}}")
-        assert "compose.override.yaml is not among the files" in started.output(f"{with_data} deploy/cluster.sh up")
+        assert "override.yaml is not in the COMPOSE_FILE" in started.output(f"{with_data} deploy/cluster.sh up")
         assert started.listed("ps") == before
 
-        again = started.cluster("down -t 5").splitlines()[-1]
-        assert again in started.cluster("up", code=1)
-        started.remove("", "data-is-elsewhere")  # as after `docker compose down`
-        assert "has data in volumes that its files do not use now" in started.cluster("up", code=1)
+        started.cluster("down -t 5")
+        assert f"put the data of node2 into {tmp_path}/elsewhere" in started.cluster("up", code=1)
+        record = (tmp_path / ".env").rename(tmp_path / "away")  # as after `docker compose up` and `down`
+        assert "which its files do not use now" in started.cluster("up", code=1)
         assert started.listed("ps -a") == ""
-        started.output(f"{with_data} {again}")
+        record.rename(tmp_path / ".env")
+        started.output(f"{with_data} deploy/cluster.sh up")
         started.check_whole()
     finally:
         said = started.delete()
@@ -200,10 +201,11 @@ def test_data_in_directories_belongs_to_the_project_of_the_checkout(tmp_path):
         started.cluster("up")
         started.eventually("etcdctl put greeting hello", "OK")
         drill = f"{started.project}-drill"
-        for line in (f"deploy/restore.sh b.db -p {drill}", f"COMPOSE_PROJECT_NAME={drill} deploy/cluster.sh up"):
-            assert f"{drill} would share {tmp_path}/ssd1 with {started.project}" in started.output(line, code=1)
+        for line in ("restore.sh b.db", "cluster.sh up"):
+            said = started.output(f"COMPOSE_PROJECT_NAME={drill} deploy/{line}", code=1)
+            assert f"{drill} would share {tmp_path}/ssd1 with {started.project}" in said
         (tmp_path / "deploy/moved.env").write_text("ETCD_DATA_DIR=/var/lib/raftkv/data")
-        assert "ETCD_DATA_DIR is now" in started.output("RAFTKV_SETTINGS=moved.env deploy/cluster.sh up", code=1)
+        assert "where it is not" in started.output("RAFTKV_SETTINGS=moved.env deploy/cluster.sh up", code=1)
 
         started.cluster("down -t 5")
         away = override.rename(tmp_path / "away")
