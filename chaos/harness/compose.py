@@ -233,7 +233,9 @@ def _running_project() -> tuple[str, dict[str, str]]:
         raise CannotRunError(f"{', '.join(idle)}. First run deploy/cluster.sh up, or deploy/cluster.sh resume")
     first = _inspect(services[members[0]])
     if not any(each.startswith(f"{project}_links") for each in first["NetworkSettings"]["Networks"]):
-        raise CannotRunError("the members run without Toxiproxy. To add it: deploy/cluster.sh down, and then up")
+        raise CannotRunError(
+            "the members run without Toxiproxy. To add it: deploy/cluster.sh down && COMPOSE_FILE= deploy/cluster.sh up"
+        )
     started = {"toxiproxy", *re.findall(r"//(node\d+)\.peer\.internal", " ".join(first["Config"]["Env"]))}
     if removed := sorted(started - services.keys()):
         raise CannotRunError(f"there is no container of {', '.join(removed)}. First run deploy/cluster.sh start")
