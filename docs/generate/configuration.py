@@ -26,7 +26,7 @@ _INTRODUCTION: Final = """\
   `--experimental-` name and its new name. An empty variable counts as unset.
 - **A file replaces all other flags and variables.** A warning lists them.
 - **`RAFTKV_DEFAULTS` replaces built-in defaults.** It holds space-separated flags that all three sources override.
-  [The image](../operations/containers.md#the-images) uses it.
+  [The image](../operations/images.md) uses it.
 - **Nothing is ignored silently.** An unknown flag is an error. Unknown YAML keys and `ETCD_*` variables are logged, and
   so are [settings without effect](#settings-without-effect).
 - **Protection is never ignored.** A setting that asks for it, but would have no effect,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
@@ -43,9 +43,6 @@ Handler: TypeAlias = "Callable[[Call, Any, bytes], None]"
 """handler(call, request, message): the parsed request and its bytes. A write enters the Raft log as those bytes."""
 Handlers: TypeAlias = "Mapping[str, Handler | StreamHandler]"
 """By the name of the method, as in `etcdserverpb.KV/Range`."""
-
-Spawn: TypeAlias = "Callable[[Coroutine[Any, Any, None]], object]"
-"""Starts a task that is cancelled when the member stops."""
 
 REQUEST_HEADER_BYTES: Final = 18
 """The overhead that etcd adds to a request before it compares the size with --max-request-bytes. Added here too, so

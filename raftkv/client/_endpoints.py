@@ -90,7 +90,8 @@ def load_tls(endpoints: tuple[Endpoint, ...], ca: str, cert: str, key: str, veri
             raise ValueError(f"ca, cert and key require an https:// endpoint, but got {endpoints[0]}")
         return None
     # Imported lazily, because it takes 12 MB of memory.
-    from raftkv.rpc.tls.contexts import FileNames, TlsFilesError, TlsSettings, client_tls
+    from raftkv.rpc.tls.contexts import client_tls
+    from raftkv.rpc.tls.settings import FileNames, TlsFilesError, TlsSettings
 
     names = FileNames("cert", "key", "ca")
     settings = TlsSettings(cert_file=cert, key_file=key, ca_file=ca, skips_verification=not verify, names=names)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.rpc.tls.contexts import FileNames, TlsSettings, client_tls, server_tls
+from raftkv.rpc.tls.contexts import client_tls, server_tls
+from raftkv.rpc.tls.settings import FileNames, TlsSettings
 
 _PROTOCOLS: Final = ("h2", "http/1.1")
 

@@ -6,7 +6,6 @@ nothing of frames, sockets or either server's classes.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
@@ -14,8 +13,6 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from raftkv.rpc.codes import Code
 from raftkv.rpc.stats import Stats
 from raftkv.scheduler import Flow
-
-_log = logging.getLogger(__name__)
 
 TEXT_DEADLINE: Final = "context deadline exceeded"
 TEXT_CANCELLED: Final = "context canceled"
@@ -194,9 +191,11 @@ def fail_after_exception(call: Call, error: Exception, stats: Stats) -> None:
     """A handler has raised `error`. That is usually a bug, but must not affect other calls."""
     status = call.method.status_for(error)
     if status is None:
+        import logging  # slow to load, and clients import this module too
+
         stats.handler_errors += 1
         fields = {"method": call.method.path, "peer": call.peer}
-        _log.error("request handler raised an exception", exc_info=error, extra={"kv": fields})
+        logging.getLogger(__name__).error("request handler raised an exception", exc_info=error, extra={"kv": fields})
         status = (Code.INTERNAL, "internal error")
     call.fail(status[0], status[1])
 

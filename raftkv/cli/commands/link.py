@@ -105,7 +105,7 @@ def _load_tls(args: ParsedArgs) -> ProxyTls | None:
     if any(client) and not all((*client, args["cacert"])):
         raise UsageError("a client certificate needs all of --cert, --key and --cacert")
     from raftkv.proxy.tls import ProxyTls
-    from raftkv.rpc.tls.contexts import TlsFilesError
+    from raftkv.rpc.tls.settings import TlsFilesError
 
     try:
         # A link that has a client certificate must not lend it to callers that have none.

@@ -13,10 +13,11 @@ from raftkv.cli.output.stdio import write_stdout
 from raftkv.config.urls import Url
 from raftkv.errors import UsageError
 from raftkv.system.member_paths import MemberPaths
-from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
+from raftkv.tools.snapshot.rebuild import rebuild
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
+    from raftkv.server.repair.rebuild import Rebuilt
 
 
 def run(session: Session) -> None:

@@ -286,7 +286,8 @@ def tls_for(url: Url, args: ParsedArgs) -> Tls | None:
         return None
     if bool(args["cert"]) != bool(args["key"]):
         raise UsageError("--cert and --key must be given together")
-    from raftkv.rpc.tls.contexts import FileNames, TlsFilesError, TlsSettings, client_tls
+    from raftkv.rpc.tls.contexts import client_tls
+    from raftkv.rpc.tls.settings import FileNames, TlsFilesError, TlsSettings
 
     settings = TlsSettings(
         cert_file=args["cert"],

@@ -25,7 +25,8 @@ from raftkv.rpc.tls.checks import Names, chain_rejection, name_rejection
 if TYPE_CHECKING:
     import grpc
 
-    from raftkv.rpc.tls.contexts import Loaded, Tls
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.rpc.tls.loading import Loaded
 
 _log = logging.getLogger(__name__)
 

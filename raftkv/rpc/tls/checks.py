@@ -17,9 +17,10 @@ from cryptography import x509
 
 from raftkv.rpc.resolver import FRESH_RESULT_S, Query, dns_denies, running_resolver
 from raftkv.rpc.tls.chains import MAX_CHAIN, UNREADABLE, Authorities, parse, trusted_issuer
-from raftkv.rpc.tls.contexts import Loaded, TlsSettings
 from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
+from raftkv.rpc.tls.loading import Loaded
 from raftkv.rpc.tls.names import common_name_in
+from raftkv.rpc.tls.settings import TlsSettings
 
 Rejection = str | None | Awaitable[str | None]
 """Why the connection is rejected, or None if it is accepted. An Awaitable if the result needs a DNS lookup."""

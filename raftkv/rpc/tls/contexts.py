@@ -22,19 +22,7 @@ from typing import Final
 from raftkv.rpc.tls.files import SETTLE_S, Bundle, OwnPair, checked_pair, file_signature, parse_cas, parse_crls
 from raftkv.rpc.tls.loading import Loaded, check_loadable, client_context, load, server_context
 from raftkv.rpc.tls.renewal import Change, Renewal, Waiting
-from raftkv.rpc.tls.settings import FileNames, TlsFilesError, TlsSettings, reason_of
-
-__all__ = [
-    "SETTLE_S",
-    "FileNames",
-    "Loaded",
-    "Tls",
-    "TlsFilesError",
-    "TlsSettings",
-    "client_tls",
-    "reason_of",
-    "server_tls",
-]
+from raftkv.rpc.tls.settings import TlsFilesError, TlsSettings
 
 _log = logging.getLogger(__name__)
 

@@ -17,8 +17,9 @@ from typing import Final
 from raftkv.rpc.addresses import host_of
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
-from raftkv.rpc.tls.contexts import Loaded, Tls
+from raftkv.rpc.tls.contexts import Tls
 from raftkv.rpc.tls.layer import TlsLayer
+from raftkv.rpc.tls.loading import Loaded
 
 _log = logging.getLogger(__name__)
 

@@ -21,7 +21,8 @@ from raftkv.rpc.addresses import host_of
 from raftkv.rpc.causes import Cause, cause_of
 from raftkv.rpc.resolver import running_resolver
 from raftkv.rpc.tls.checks import check_peer, recheck_peer
-from raftkv.rpc.tls.contexts import Tls, reason_of
+from raftkv.rpc.tls.contexts import Tls
+from raftkv.rpc.tls.settings import reason_of
 
 _log = logging.getLogger(__name__)
 

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
     from raftkv.config.model import Config, Discovery, TlsFiles
     from raftkv.config.urls import Url
-    from raftkv.rpc.tls.contexts import FileNames, Tls, TlsSettings
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.rpc.tls.settings import FileNames, TlsSettings
 
 _log = logging.getLogger(__name__)
 
@@ -69,8 +70,9 @@ def _any_tls(urls: Iterable[Url]) -> bool:
 
 
 def _for_clients(config: Config, urls: Sequence[Url]) -> Tls:
-    from raftkv.rpc.tls.contexts import FileNames, server_tls
+    from raftkv.rpc.tls.contexts import server_tls
     from raftkv.rpc.tls.names import ALPN_HTTP1, ALPN_HTTP2
+    from raftkv.rpc.tls.settings import FileNames
 
     files = config.client_tls
     pair = _own_pair(config, files, "client", urls)
@@ -120,7 +122,8 @@ def _to_peers(config: Config, beside: Tls | None) -> Tls | None:
 
 def to_discovery(discovery: Discovery) -> Tls:
     """For calling the discovery service over https. Raises StartError for files that cannot be used."""
-    from raftkv.rpc.tls.contexts import FileNames, TlsSettings, client_tls
+    from raftkv.rpc.tls.contexts import client_tls
+    from raftkv.rpc.tls.settings import FileNames, TlsSettings
 
     settings = TlsSettings(
         discovery.cert_file,
@@ -134,13 +137,13 @@ def to_discovery(discovery: Discovery) -> Tls:
 
 
 def _peer_names(which: str) -> FileNames:
-    from raftkv.rpc.tls.contexts import FileNames
+    from raftkv.rpc.tls.settings import FileNames
 
     return FileNames(f"--peer-{which}cert-file", f"--peer-{which}key-file", "--peer-trusted-ca-file", "--peer-crl-file")
 
 
 def _settings(config: Config, files: TlsFiles, pair: tuple[str, str], names: FileNames) -> TlsSettings:
-    from raftkv.rpc.tls.contexts import TlsSettings
+    from raftkv.rpc.tls.settings import TlsSettings
 
     return TlsSettings(
         *pair,
@@ -156,7 +159,7 @@ def _settings(config: Config, files: TlsFiles, pair: tuple[str, str], names: Fil
 
 
 def _load(make: Callable[[], Tls]) -> Tls:
-    from raftkv.rpc.tls.contexts import TlsFilesError
+    from raftkv.rpc.tls.settings import TlsFilesError
 
     try:
         return make()

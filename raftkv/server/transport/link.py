@@ -126,7 +126,8 @@ def calling(
 
 @functools.cache
 def _system_tls() -> Tls:
-    from raftkv.rpc.tls.contexts import TlsSettings, client_tls
+    from raftkv.rpc.tls.contexts import client_tls
+    from raftkv.rpc.tls.settings import TlsSettings
 
     return client_tls(TlsSettings())
 

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport.snapshot_fetch import Progress
 
-__all__ = ["Rebuilt", "rebuild"]
-
 
 async def rebuild(
     data_dir: Path, wal_dir: Path, url: str, progress: Progress | None = None, tls: Tls | None = None

@@ -21,7 +21,8 @@ from raftkv.pb.peer_pb2 import Upload
 from raftkv.rpc.codes import RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
-from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls
+from raftkv.rpc.tls.contexts import Tls, client_tls
+from raftkv.rpc.tls.settings import TlsSettings
 from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.server.transport.callers import vouch
 from raftkv.server.transport.link import peer_channel

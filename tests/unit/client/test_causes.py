@@ -20,7 +20,8 @@ from raftkv.client._io.blocking import Member
 from raftkv.rpc.causes import Cause, cause_of, is_not_sent, not_sent
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.rpc.tls.contexts import TlsSettings, client_tls
+from raftkv.rpc.tls.contexts import client_tls
+from raftkv.rpc.tls.settings import TlsSettings
 from tests.support.certificates import Authority
 
 PATH, TIMEOUT_S = b"/a.B/C", 60.0

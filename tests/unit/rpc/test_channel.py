@@ -18,7 +18,8 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.listener import Listener
-from raftkv.rpc.tls.contexts import TlsSettings, client_tls
+from raftkv.rpc.tls.contexts import client_tls
+from raftkv.rpc.tls.settings import TlsSettings
 from tests.support.async_waiting import until
 from tests.support.fake_dns import LINK_LOCAL, NAME, blackholed_address, resolve_to
 from tests.support.patience import EXPIRES_S, PATIENCE_S

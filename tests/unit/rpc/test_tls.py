@@ -25,9 +25,10 @@ from raftkv.rpc.channel import Channel, ChannelState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpcio import tls as grpcio_tls
 from raftkv.rpc.http2.frames import PREFACE
-from raftkv.rpc.tls.contexts import TlsFilesError, TlsSettings, client_tls, server_tls
+from raftkv.rpc.tls.contexts import client_tls, server_tls
 from raftkv.rpc.tls.layer import TlsLayer
 from raftkv.rpc.tls.names import common_name_in
+from raftkv.rpc.tls.settings import TlsFilesError, TlsSettings
 from raftkv.system.certificates import create_ca, issue
 from tests.support.async_waiting import until
 from tests.support.certificates import CLIENT_AUTH, SERVER_AUTH, Authority, Pair, write
@@ -446,7 +447,8 @@ def test_tls_02_files_are_reloaded_once_they_become_readable(server_pair: Pair) 
     """A new key that only its owner could read, until the operator corrected that."""
     code = """
 import os, shutil, sys
-from raftkv.rpc.tls.contexts import TlsSettings, server_tls
+from raftkv.rpc.tls.settings import TlsSettings
+from raftkv.rpc.tls.contexts import server_tls
 cert, key = sys.argv[1:]
 tls = server_tls(TlsSettings(cert_file=cert, key_file=key))
 shutil.copyfile(key, key + ".new")

@@ -10,7 +10,8 @@ from cryptography import x509
 
 from raftkv.rpc.tls import contexts
 from raftkv.rpc.tls.checks import chain_rejection
-from raftkv.rpc.tls.contexts import TlsFilesError, TlsSettings, client_tls, reason_of, server_tls
+from raftkv.rpc.tls.contexts import client_tls, server_tls
+from raftkv.rpc.tls.settings import TlsFilesError, TlsSettings, reason_of
 from raftkv.rpc.tls.trust import _certificates_in
 from tests.support.certificate_matrix import CLIENT, SERVER, Case, ca, cases, leaf
 from tests.support.certificates import Authority

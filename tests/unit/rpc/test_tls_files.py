@@ -13,8 +13,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from raftkv.rpc.tls import files
 from raftkv.rpc.tls.bundles import certificates_in
-from raftkv.rpc.tls.contexts import SETTLE_S, TlsFilesError, server_tls
+from raftkv.rpc.tls.contexts import server_tls
+from raftkv.rpc.tls.files import SETTLE_S
 from raftkv.rpc.tls.revocation import Revoked, parse_lists
+from raftkv.rpc.tls.settings import TlsFilesError
 from tests.support.certificates import Authority, Pair, write
 from tests.unit.rpc.tls_kit import settings
 

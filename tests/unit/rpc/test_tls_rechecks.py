@@ -16,7 +16,8 @@ from raftkv.rpc import resolver
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.codes import RpcError
 from raftkv.rpc.grpcio.server import GrpcioServer
-from raftkv.rpc.tls.contexts import SETTLE_S, Tls, server_tls
+from raftkv.rpc.tls.contexts import Tls, server_tls
+from raftkv.rpc.tls.files import SETTLE_S
 from tests.support.async_waiting import until
 from tests.support.certificates import Authority, Pair, write
 from tests.support.patience import PATIENCE_S

@@ -15,7 +15,8 @@ from raftkv.rpc.channel import Channel
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.service import Call, Routes, Service, build_routes
-from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls, server_tls
+from raftkv.rpc.tls.contexts import Tls, client_tls, server_tls
+from raftkv.rpc.tls.settings import TlsSettings
 from tests.support.certificates import Authority, Pair
 from tests.support.patience import PATIENCE_S
 from tests.unit.rpc.kit import EchoService, Server, listening

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.config.urls import Url
-from raftkv.rpc.tls.contexts import TlsSettings, client_tls
+from raftkv.rpc.tls.contexts import client_tls
+from raftkv.rpc.tls.settings import TlsSettings
 from raftkv.storage.backend.space.volume import Mount, Volume, find_mount, volume_of
 from raftkv.tools.doctor import disk, network
 from raftkv.tools.doctor.disk import Timing

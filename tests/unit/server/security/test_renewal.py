@@ -14,8 +14,10 @@ import pytest
 from cryptography import x509
 
 from raftkv.config.loader import load
-from raftkv.rpc.tls.contexts import SETTLE_S, Loaded, TlsFilesError
+from raftkv.rpc.tls.files import SETTLE_S
+from raftkv.rpc.tls.loading import Loaded
 from raftkv.rpc.tls.renewal import _shake_hands
+from raftkv.rpc.tls.settings import TlsFilesError
 from raftkv.server.security.tls import load_tls
 from raftkv.system.certificates import CLIENT_AUTH, SERVER_AUTH, KeyPair, create_ca, issue, key_pem
 from tests.support import certificate_matrix
