@@ -35,9 +35,9 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import WalCorrupt
+from raftkv.raft.errors import WalCorrupt
 from raftkv.storage.backend.corruption import corruption_in
-from raftkv.storage.wal import WalCorruptError, WalFormatError
+from raftkv.storage.wal.errors import WalCorruptError, WalFormatError
 
 if TYPE_CHECKING:
     from raftkv.rpc.codes import Code

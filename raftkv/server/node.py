@@ -17,8 +17,8 @@ from raftkv.config.console_url import advertised_console_url
 from raftkv.display import units
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb import peer_pb2
-from raftkv.raft import Config as RaftConfig
-from raftkv.raft import RawNode
+from raftkv.raft.config import Config as RaftConfig
+from raftkv.raft.rawnode import RawNode
 from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.cluster.failover import Failover
@@ -97,20 +97,20 @@ from raftkv.state.lease.ttl import min_ttl_s
 from raftkv.state.mvcc import times
 from raftkv.state.mvcc.watch.hub import WatchHub
 from raftkv.storage.backend.errors import BackendError
-from raftkv.storage.wal import WalError
+from raftkv.storage.wal.errors import WalError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.config.model import Config
-    from raftkv.raft import Status as RaftStatus
+    from raftkv.raft.rawnode import Status as RaftStatus
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.cluster.leader_calls import Status
     from raftkv.server.maintenance.defragment import Pausable
     from raftkv.server.security.jwt_tokens import JwtTokens
     from raftkv.state.apply.batch import Batch
-    from raftkv.storage.wal import SyncResult
+    from raftkv.storage.wal.wal import SyncResult
 
 MAX_PROGRESS_JITTER: Final = 0.1
 """Spreads the progress notifications of many watchers over time."""

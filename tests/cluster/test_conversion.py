@@ -14,7 +14,7 @@ import pytest
 
 from raftkv.storage.backend.integrity.check import next_store
 from raftkv.storage.backend.integrity.pages import PageWalk
-from raftkv.storage.upgrade import has_old_store
+from raftkv.storage.upgrade.conversion import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from tests.e2e.releases.support import HERE, NAME, member_on
 from tests.support.archives import differences, unpack

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.storage.wal import SegmentReport, verify
+from raftkv.storage.wal.reader import SegmentReport, verify
 from tests.cluster.load import History, Load, check_nothing_lost, check_watch_replays_history
 from tests.support.grpc_calls import Calls, connect
 from tests.support.patience import PATIENCE_S

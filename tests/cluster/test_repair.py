@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from raftkv.cli.main import run
-from raftkv.storage.wal import verify
+from raftkv.storage.wal.reader import verify
 from tests.support.cluster import Cluster, Member
 from tests.support.elections import STABLE_LEADER
 from tests.support.etcd_names import EtcdNames

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from raftkv.pb import backup_pb2
-from raftkv.raft.codec import decode_entries
+from raftkv.raft.codec.records import decode_entries
 from raftkv.state.apply.batch import Kind, decode_batch
 from tests.contract.auth import Guarded
 from tests.contract.support import Client

@@ -23,7 +23,8 @@ from raftkv.state.mvcc import blocks, loader, pages, scan, writer
 from raftkv.state.mvcc.watch import catchup
 from raftkv.storage.backend import caching
 from raftkv.storage.backend.space import map_size, reservation
-from raftkv.storage.wal import Wal, files, wal
+from raftkv.storage.wal import files, wal
+from raftkv.storage.wal.wal import Wal
 from raftkv.system import sparse
 from tests.sim.network import Channel
 from tests.sim.replacement import replaced

@@ -11,13 +11,13 @@ from collections.abc import Iterable
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.raft import EntryType
+from raftkv.raft.types import EntryType
 from raftkv.state.mvcc.watch.range_index import prefix_end
 from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
-    from raftkv.raft import ConfState
     from raftkv.raft.log import RaftLog
+    from raftkv.raft.types import ConfState
     from raftkv.server.node import Node
     from tests.sim.machine import Machine
 

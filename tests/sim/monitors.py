@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.raft.types import NOBODY, Message, MessageType
 from raftkv.rpc.causes import is_not_sent
 from raftkv.rpc.service import Routes
 from raftkv.server.conditions import Condition

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-from raftkv.raft import MessageType
+from raftkv.raft.types import MessageType
 from raftkv.rpc.causes import Cause, not_sent
 from raftkv.rpc.channel import ChannelState, settle_call
 from raftkv.rpc.codes import Code

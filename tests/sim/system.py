@@ -32,7 +32,7 @@ from greenlet import GreenletExit
 from raftkv import steps
 from raftkv.storage.backend.snapshot import child_process
 from raftkv.storage.backend.space import reader_table
-from raftkv.storage.wal import KernelSync
+from raftkv.storage.wal.kernel_sync import KernelSync
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim.replacement import Replacement, replaced
 from tests.sim.world import Thread

@@ -7,7 +7,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.raft import NOBODY, EntryType
+from raftkv.raft.types import NOBODY, EntryType
 from raftkv.server.transport.protocol import unseal
 from raftkv.state.apply.batch import decode_batch
 from raftkv.state.apply.member_change import decode_member_change
@@ -15,7 +15,7 @@ from raftkv.state.apply.member_change import decode_member_change
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.server.node import Node
     from tests.sim.invariants import Invariants
     from tests.sim.machine import Machine

@@ -14,7 +14,7 @@ from raftkv.storage.backend.durability.datadir import install, make_directory
 from raftkv.storage.backend.schema import Meta, pack_consistent_index
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from raftkv.storage.backend.snapshot.received import claim_store
-from raftkv.storage.wal import Wal
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.tools.snapshot.restore import own_store
 from tests.support.processes import Server

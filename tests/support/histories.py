@@ -13,12 +13,12 @@ from random import Random
 from typing import NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import Entry, HardState
+from raftkv.raft.types import Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.state.apply.batch import COMPRESSED_VALUES, Kind, encode_batch
 from raftkv.state.apply.growth import batch_growth
-from raftkv.storage.wal import LogPosition
+from raftkv.storage.wal.records import LogPosition
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_store
 from tests.support.salvage import Request, copy_used, put, put_if, settings

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry, HardState
+from raftkv.raft.types import Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.state.apply.batch import COMPRESSED_VALUES, Kind, encode_batch

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, reject, status_of
 from raftkv.api.long_call import run_for
 from raftkv.pb import backup_pb2
-from raftkv.raft import Compacted, Unavailable
-from raftkv.raft.codec import encode_entries
+from raftkv.raft.codec.records import encode_entries
+from raftkv.raft.errors import Compacted, Unavailable
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers

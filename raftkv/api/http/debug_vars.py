@@ -9,7 +9,8 @@ import json
 import resource
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.raft import ProgressState, Role
+from raftkv.raft.progress import ProgressState
+from raftkv.raft.types import Role
 
 if TYPE_CHECKING:
     from raftkv.api.http.request import Request

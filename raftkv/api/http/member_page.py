@@ -20,7 +20,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.version import RAFTKV_VERSION
 
 if TYPE_CHECKING:
-    from raftkv.raft import PeerStatus
+    from raftkv.raft.rawnode import PeerStatus
     from raftkv.server.node import Node
     from raftkv.server.transport.link import Link
 

@@ -21,7 +21,7 @@ from raftkv.state.apply.batch import origin_of
 
 if TYPE_CHECKING:
     from raftkv.api.context import OfCall
-    from raftkv.raft import Entry, Ready
+    from raftkv.raft.types import Entry, Ready
     from raftkv.server.callbacks import Context, Read
     from raftkv.server.consensus.proposals import Waiter
     from raftkv.server.node import Node

@@ -11,7 +11,7 @@ from raftkv.cli.framework.progress import progress_bar
 from raftkv.cli.output.stdio import write_stdout
 from raftkv.display.escape import visible_line
 from raftkv.errors import StartError, UsageError
-from raftkv.storage.wal import WalError
+from raftkv.storage.wal.errors import WalError
 from raftkv.system.paths import is_directory
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.snapshot.check import check

@@ -34,7 +34,7 @@ EXIT_UNFIT: Final = 1
 def disk(session: Session) -> int:
     """Raises StartError if nothing can be measured."""
     from raftkv.storage.backend.space.volume import volume_of
-    from raftkv.storage.wal import WalError
+    from raftkv.storage.wal.errors import WalError
     from raftkv.tools.doctor.disk import MAX_WRITE_BYTES, findings, measure
 
     args = session.args

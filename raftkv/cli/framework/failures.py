@@ -81,7 +81,7 @@ def translating_storage_errors(failed: str, hint: str = "") -> Iterator[None]:
     """Turn disk, backend, WAL and decryption errors into a StartError. `failed` is the prefix for an OSError."""
     from raftkv.storage.backend.errors import BackendError
     from raftkv.storage.encryption import CorruptCiphertext, EncryptionError
-    from raftkv.storage.wal import WalError
+    from raftkv.storage.wal.errors import WalError
     from raftkv.system.remedies import remedy_for
 
     try:

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.raft import Entry, Message, MessageType
+from raftkv.raft.types import Entry, Message, MessageType
 
 from .records import (
     FORMAT_VERSION,

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-from raftkv.raft import ENTRY_HEADER_SIZE_BYTES, ConfState, Entry, EntryType, HardState, Snapshot
+from raftkv.raft.types import ENTRY_HEADER_SIZE_BYTES, ConfState, Entry, EntryType, HardState, Snapshot
 
 FORMAT_VERSION: Final = 1
 MAX_ENTRY_SIZE_BYTES: Final = 1 << 30

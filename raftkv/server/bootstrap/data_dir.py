@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
 from raftkv.observability.metrics.tables import new_histogram
-from raftkv.raft import ConfState, HardState, Snapshot
-from raftkv.raft.codec import WireError, encode_conf_state
+from raftkv.raft.codec.records import WireError, encode_conf_state
+from raftkv.raft.types import ConfState, HardState, Snapshot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, should_force, write_marker
 from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster, static_initial_cluster
@@ -42,17 +42,12 @@ from raftkv.storage.backend.integrity.last_commit import last_applied
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import Meta, pack_consistent_index, pack_u64, unpack_u64
 from raftkv.storage.backend.snapshot.received import resolve_received
-from raftkv.storage.upgrade import convert_directory, has_old_store, open_saved
-from raftkv.storage.wal import (
-    ORIGIN,
-    LogPosition,
-    Wal,
-    WalContents,
-    WalError,
-    WalFormatError,
-    WalFullError,
-    WalMissingError,
-)
+from raftkv.storage.upgrade.conversion import convert_directory, has_old_store
+from raftkv.storage.upgrade.old_store import open_saved
+from raftkv.storage.wal.errors import WalError, WalFormatError, WalFullError, WalMissingError
+from raftkv.storage.wal.reader import WalContents
+from raftkv.storage.wal.records import ORIGIN, LogPosition
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.member_paths import LOCK_NAME, MemberPaths
 from raftkv.system.paths import exists, sync_directory
 from raftkv.system.remedies import remedy_for

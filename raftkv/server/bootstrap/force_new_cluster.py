@@ -14,8 +14,8 @@ import logging
 import os
 from typing import TYPE_CHECKING
 
-from raftkv.raft import ConfState, Entry, EntryType, HardState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import ConfState, Entry, EntryType, HardState
 from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.storage.backend.schema import Meta
 from raftkv.system.member_paths import MemberPaths
@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from raftkv.state.apply.applier import Applier
     from raftkv.state.membership.members import Members
     from raftkv.storage.backend.backend import Backend
-    from raftkv.storage.wal import Wal, WalContents
+    from raftkv.storage.wal.reader import WalContents
+    from raftkv.storage.wal.wal import Wal
 
 _log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from raftkv.server.transport.link import calling
 from raftkv.server.transport.protocol import MEMBERS, PROBE, TEXT_NO_DATA
 from raftkv.state.membership.ids import cluster_id, member_id
 from raftkv.state.membership.members import Member
-from raftkv.storage.wal import LogPosition
+from raftkv.storage.wal.records import LogPosition
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.causes import TEXT_STARTING
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service, UnaryWaiter

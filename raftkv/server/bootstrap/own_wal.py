@@ -14,7 +14,7 @@ from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.state.salvage.records import data_ids_in
 from raftkv.storage.backend.integrity.check import salvage_table
 from raftkv.storage.backend.schema import Meta, pack_consistent_index
-from raftkv.storage.wal import salvage_metadata
+from raftkv.storage.wal.reader import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import Reply, ask_member, fetch_members
 from raftkv.server.transport.protocol import HOW_TO_UPGRADE, too_old
 from raftkv.storage.backend.errors import BackendError
-from raftkv.storage.wal import WalError
+from raftkv.storage.wal.errors import WalError
 from raftkv.system.remedies import remedy_for
 
 if TYPE_CHECKING:

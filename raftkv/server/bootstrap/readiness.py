@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.system.systemd import READY, notify
 
 if TYPE_CHECKING:

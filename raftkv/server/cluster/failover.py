@@ -15,7 +15,7 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.server.cluster.leader_rank import Ranking
 
 if TYPE_CHECKING:

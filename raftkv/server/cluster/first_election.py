@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 
 if TYPE_CHECKING:
     from raftkv.config.model import Config

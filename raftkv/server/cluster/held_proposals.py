@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
 
 RETRY_S: Final = 0.005
 MAX_BYTES: Final = 16 << 20

@@ -6,7 +6,8 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY, BadMessage, HistoryConflict, Message, MessageType
+from raftkv.raft.errors import BadMessage, HistoryConflict
+from raftkv.raft.types import NOBODY, Message, MessageType
 from raftkv.server.cluster.held_proposals import HeldProposals
 from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 

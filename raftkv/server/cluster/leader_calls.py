@@ -35,7 +35,7 @@ from raftkv.state.lease.lessor import LISTED_KEYS
 from raftkv.storage.backend.errors import BackendError
 
 if TYPE_CHECKING:
-    from raftkv.raft import SoftState
+    from raftkv.raft.types import SoftState
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Scheduler
     from raftkv.server.cluster.lease_keeper import LeaseKeeper

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from raftkv.raft import NOBODY, Role
+from raftkv.raft.types import NOBODY, Role
 from raftkv.server.errors import LeaderChanged
 
 if TYPE_CHECKING:
-    from raftkv.raft import SoftState
+    from raftkv.raft.types import SoftState
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.cluster.lease_keeper import LeaseKeeper
     from raftkv.server.cluster.reconfiguration import Reconfiguration

@@ -14,7 +14,7 @@ from raftkv.server.transport.bulk import PROBE_INTERVAL_S
 
 if TYPE_CHECKING:
     from raftkv.config.model import Config
-    from raftkv.raft import RawNode
+    from raftkv.raft.rawnode import RawNode
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.transport.link import Link
     from raftkv.server.transport.links import Links

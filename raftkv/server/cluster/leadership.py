@@ -11,12 +11,12 @@ from collections import deque
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.raft.types import NOBODY, Message, MessageType
 from raftkv.server.cluster.leader_rank import Ranking
 from raftkv.server.errors import BadTransferee, NodeError, NotLeader, Stopped, TransferTooSlow
 
 if TYPE_CHECKING:
-    from raftkv.raft import RawNode
+    from raftkv.raft.rawnode import RawNode
     from raftkv.server.transport.links import Links
 
 _log = logging.getLogger(__name__)

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import ProposalDropped
+from raftkv.raft.errors import ProposalDropped
 from raftkv.server.consensus.log_writer import FRAME_BYTES
 from raftkv.server.consensus.time_marks import NO_PROPOSER
 from raftkv.server.errors import RequestTimedOut

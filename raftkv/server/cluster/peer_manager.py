@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY, MessageType
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import NOBODY, MessageType
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import GENESIS, fetch_members
 from raftkv.server.cluster.first_election import FirstElection
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from raftkv.config.model import Config
     from raftkv.observability.histogram import Histogram
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.consensus.raft_node import RaftNode

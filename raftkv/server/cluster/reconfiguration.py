@@ -17,7 +17,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from raftkv.raft import NOBODY, EntryType, MessageType, ProposalDropped, encode_conf_change
+from raftkv.raft.confchange import encode_conf_change
+from raftkv.raft.errors import ProposalDropped
+from raftkv.raft.types import NOBODY, EntryType, MessageType
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, TooManyRequests
 from raftkv.state.apply.errors import MalformedEntry
@@ -30,7 +32,7 @@ from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.config.model import Config
-    from raftkv.raft import Entry, Message
+    from raftkv.raft.types import Entry, Message
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.cluster.own_removal import OwnRemoval

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
 from raftkv.server.transport.link import BACKOFF_MAX_S, peer_channel

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.observability.metrics.tables import new_histogram
 from raftkv.observability.progress_log import ProgressLog
-from raftkv.raft import Snapshot
-from raftkv.raft.codec import WireError, decode_conf_state
+from raftkv.raft.codec.records import WireError, decode_conf_state
+from raftkv.raft.types import Snapshot
 from raftkv.rpc.codes import RpcError
 from raftkv.server.hooks import Hook
 from raftkv.server.transport.snapshot_fetch import fetch_snapshot
@@ -26,11 +26,11 @@ from raftkv.server.transport.transfers import TransferTable
 from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
-from raftkv.storage.upgrade import convert_file
+from raftkv.storage.upgrade.conversion import convert_file
 
 if TYPE_CHECKING:
     from raftkv.pb.peer_pb2 import OpenCopyResponse
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.maintenance.defragment import Pausable
     from raftkv.server.transport.protocol import Identity

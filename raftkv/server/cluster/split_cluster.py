@@ -22,7 +22,7 @@ import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.server.bootstrap.initial_cluster import Reply, ask_member
 from raftkv.server.errors import DataDirectoryMismatch
 from raftkv.server.transport.link import BACKOFF_MAX_S, PROBE_TIMEOUT_S, REJECTED_RETRY_S

@@ -11,13 +11,13 @@ from collections import deque
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.scheduler import Rank
 from raftkv.state.apply.batch import measure_entry
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
-    from raftkv.raft import Ready
+    from raftkv.raft.types import Ready
     from raftkv.scheduler import Scheduler
     from raftkv.server.consensus.apply_stage import ApplyStage
     from raftkv.server.consensus.raft_node import RaftNode

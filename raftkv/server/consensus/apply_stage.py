@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.server.hooks import Hook
 from raftkv.state.apply.applier import LongApplied
 from raftkv.state.apply.growth import COPIES_OF_VALUE, batch_growth

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.raft import NOBODY, ProposalDropped
+from raftkv.raft.errors import ProposalDropped
+from raftkv.raft.types import NOBODY
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES
 from raftkv.server.errors import ProposalLost
 from raftkv.state.apply.batch import uncompressed_bytes

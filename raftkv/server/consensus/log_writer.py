@@ -7,14 +7,18 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.server.hooks import Hook
-from raftkv.storage.wal import KernelSync, LogPosition, SyncResult, WalError
+from raftkv.storage.wal.errors import WalError
+from raftkv.storage.wal.kernel_sync import KernelSync
+from raftkv.storage.wal.records import LogPosition
+from raftkv.storage.wal.wal import SyncResult
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from raftkv.raft import Entry, MemoryStorage, Ready
-    from raftkv.storage.wal import Wal
+    from raftkv.raft.storage import MemoryStorage
+    from raftkv.raft.types import Entry, Ready
+    from raftkv.storage.wal.wal import Wal
 
 FRAME_BYTES: Final = 64
 """More than what the WAL adds to an entry."""

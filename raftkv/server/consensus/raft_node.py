@@ -7,14 +7,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import WalCorrupt
+from raftkv.raft.errors import WalCorrupt
 from raftkv.server.errors import Stopped, TooManyRequests
 from raftkv.server.hooks import Hook
 
 if TYPE_CHECKING:
     import asyncio
 
-    from raftkv.raft import Message, RawNode
+    from raftkv.raft.rawnode import RawNode
+    from raftkv.raft.types import Message
     from raftkv.server.callbacks import Context, Finish, Read
     from raftkv.server.consensus.proposals import Proposals
     from raftkv.server.consensus.reads import Reads

@@ -14,7 +14,8 @@ from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NodeError, RequestTimedOut
 
 if TYPE_CHECKING:
-    from raftkv.raft import RawNode, ReadState
+    from raftkv.raft.rawnode import RawNode
+    from raftkv.raft.types import ReadState
     from raftkv.server.callbacks import Context, Read
     from raftkv.server.slow_requests import SlowRequests
 

@@ -14,11 +14,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from raftkv.raft import Snapshot
+from raftkv.raft.types import Snapshot
 from raftkv.server.hooks import Hook
 
 if TYPE_CHECKING:
-    from raftkv.raft import Message, Ready, SoftState
+    from raftkv.raft.types import Message, Ready, SoftState
     from raftkv.server.consensus.apply_queue import ApplyQueue
     from raftkv.server.consensus.batcher import Batcher
     from raftkv.server.consensus.log_writer import LogWriter

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import MemoryStorage, Snapshot
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import Snapshot
 
 if TYPE_CHECKING:
-    from raftkv.raft import ConfState, HardState, Index
+    from raftkv.raft.types import ConfState, HardState, Index
     from raftkv.state.apply.applier import Applier
 
 MAX_KEPT_BYTES: Final = 64 << 20

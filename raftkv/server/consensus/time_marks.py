@@ -10,13 +10,13 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import ProposalDropped
+from raftkv.raft.errors import ProposalDropped
 from raftkv.state.apply.batch import Kind, encode_batch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from raftkv.raft import RawNode
+    from raftkv.raft.rawnode import RawNode
     from raftkv.server.consensus.proposals import Proposals
     from raftkv.state.apply.results import Result
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.server.errors import (
     NodeError,
     NoLeaderInTime,

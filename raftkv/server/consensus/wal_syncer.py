@@ -24,10 +24,10 @@ from queue import SimpleQueue
 from time import perf_counter
 from typing import TYPE_CHECKING, TypeAlias
 
-from raftkv.storage.wal import UNSUPPORTED, KernelSync
+from raftkv.storage.wal.kernel_sync import UNSUPPORTED, KernelSync
 
 if TYPE_CHECKING:
-    from raftkv.storage.wal import SyncResult, Wal
+    from raftkv.storage.wal.wal import SyncResult, Wal
 
 _log = logging.getLogger(__name__)
 

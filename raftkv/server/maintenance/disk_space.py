@@ -23,7 +23,8 @@ from raftkv.storage.backend.errors import NoSpaceError
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from raftkv.raft import Entry, RawNode
+    from raftkv.raft.rawnode import RawNode
+    from raftkv.raft.types import Entry
     from raftkv.state.apply.growth import Growth
     from raftkv.storage.backend.backend import Backend
 

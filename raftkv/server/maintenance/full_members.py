@@ -13,10 +13,10 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 
 if TYPE_CHECKING:
-    from raftkv.raft import RawNode
+    from raftkv.raft.rawnode import RawNode
     from raftkv.state.apply.applier import Applier
     from raftkv.state.membership.members import Members
 

@@ -20,7 +20,7 @@ from raftkv.state.apply.quota import highest_cost
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.server.callbacks import Propose
     from raftkv.server.maintenance.full_members import FullMembers
     from raftkv.state.apply.alarms import Alarms

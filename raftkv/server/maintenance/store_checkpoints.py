@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
 from raftkv.observability.metrics.tables import new_histogram
-from raftkv.storage.wal import SEGMENT_BYTES
+from raftkv.storage.wal.wal import SEGMENT_BYTES
 from raftkv.system.remedies import FULL_ERRNOS
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from raftkv.server.maintenance.quota import Quota
     from raftkv.storage.backend.backend import Backend
     from raftkv.storage.backend.durability.store_checkpoint import Checkpoint
-    from raftkv.storage.wal import Wal
+    from raftkv.storage.wal.wal import Wal
 
 _log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
 from raftkv.storage.backend.lmdb_file import DATA_NAME
-from raftkv.storage.wal import wal_files
+from raftkv.storage.wal.files import wal_files
 from raftkv.system.paths import contents, sync_directory, write_durably
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
-from raftkv.raft import NOBODY, Entry, HardState
+from raftkv.raft.types import NOBODY, Entry, HardState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
@@ -63,17 +63,11 @@ from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.integrity.last_commit import last_applied
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, resolve_received
-from raftkv.storage.upgrade import convert_file
-from raftkv.storage.wal import (
-    LogPosition,
-    Wal,
-    WalContents,
-    WalCorruptError,
-    WalError,
-    WalFormatError,
-    WalMissingError,
-    salvage_metadata,
-)
+from raftkv.storage.upgrade.conversion import convert_file
+from raftkv.storage.wal.errors import WalCorruptError, WalError, WalFormatError, WalMissingError
+from raftkv.storage.wal.reader import WalContents, salvage_metadata
+from raftkv.storage.wal.records import LogPosition
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import is_directory
 from raftkv.system.remedies import remedy_for

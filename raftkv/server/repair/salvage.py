@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service
 from raftkv.server.errors import Cause, Corrupt, CorruptWal
@@ -38,7 +38,7 @@ from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.backend.integrity.remains import remains_of_directory
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_u64
-from raftkv.storage.wal import WalError
+from raftkv.storage.wal.errors import WalError
 from raftkv.storage.wal.remains import WalRemains, read_remains
 from raftkv.system.remedies import remedy_for
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
 from raftkv.observability.progress_log import ProgressLog
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot, convert_store
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
@@ -46,7 +46,7 @@ from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S, Identity
 from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity.check import check_directory
-from raftkv.storage.upgrade import has_old_store
+from raftkv.storage.upgrade.conversion import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.system.remedies import FULL_ERRNOS, remedy_for

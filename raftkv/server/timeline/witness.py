@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 
 if TYPE_CHECKING:
-    from raftkv.raft import RawNode, SoftState
+    from raftkv.raft.rawnode import RawNode
+    from raftkv.raft.types import SoftState
     from raftkv.server.timeline.events import Events
     from raftkv.state.apply.alarms import Alarms
     from raftkv.state.membership.members import Member, Members

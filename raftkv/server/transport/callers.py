@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.hooks import Hook
 from raftkv.server.transport import protocol

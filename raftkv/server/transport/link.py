@@ -22,7 +22,7 @@ from raftkv.config.urls import Url
 from raftkv.observability.health.conditions import WITHOUT_DATA
 from raftkv.observability.metrics.tables import new_histogram
 from raftkv.pb import peer_pb2
-from raftkv.raft import MessageType
+from raftkv.raft.types import MessageType
 from raftkv.rpc.causes import TEXT_NOT_SENT
 from raftkv.rpc.channel import Channel, ChannelState, settle_call
 from raftkv.rpc.codes import Code, RpcError
@@ -43,7 +43,7 @@ from raftkv.server.transport.protocol import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
     from raftkv.rpc.grpc.client_call import OnDone, StreamCall
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport.protocol import Identity

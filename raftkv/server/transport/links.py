@@ -10,14 +10,14 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import MessageType
+from raftkv.raft.types import MessageType
 from raftkv.server.transport.link import Link, LinkOwner
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport.protocol import Identity
     from raftkv.state.membership.members import Member

@@ -27,14 +27,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from raftkv.raft.codec import WireError, decode_message, message_parts
+from raftkv.raft.codec.message import decode_message, message_parts
+from raftkv.raft.codec.records import WireError
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.version import OLDEST_PEER, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
     from raftkv.rpc.grpc.client_call import Metadata
     from raftkv.rpc.service import Call
 

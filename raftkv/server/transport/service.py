@@ -13,8 +13,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar, cast
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY, BadMessage, MessageType
-from raftkv.raft.codec import WireError
+from raftkv.raft.codec.records import WireError
+from raftkv.raft.errors import BadMessage
+from raftkv.raft.types import NOBODY, MessageType
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Service
 from raftkv.server.hooks import Hook
@@ -24,7 +25,7 @@ from raftkv.server.transport.protocol import caller_of
 from raftkv.server.transport.transfers import MAX_MEMBERS
 
 if TYPE_CHECKING:
-    from raftkv.raft import Message
+    from raftkv.raft.types import Message
     from raftkv.rpc.grpc.server_call import ServerCall
     from raftkv.rpc.service import Call
     from raftkv.server.transport.callers import Callers

@@ -17,8 +17,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.raft import ConfState, Entry, EntryType
-from raftkv.raft.codec import WireError, decode_conf_state, encode_conf_state
+from raftkv.raft.codec.records import WireError, decode_conf_state, encode_conf_state
+from raftkv.raft.types import ConfState, Entry, EntryType
 from raftkv.state.apply.batch import HASHED_RESPONSES, Batch, decode_batch
 from raftkv.state.apply.errors import ApplyError, ResponseTooLarge
 from raftkv.state.apply.growth import batch_growth, reserve_bytes

@@ -21,14 +21,14 @@ from struct import Struct, error
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import EntryType
+from raftkv.raft.types import EntryType
 from raftkv.state.apply.compressed_request import compress_request, restore_request
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.auth.identity import Identity
 from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, CompressedTail
 
 if TYPE_CHECKING:
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
 
 HASHED_RESPONSES: Final = 1
 """The format of releases before 0.2.0: the state hash covers responses, so every member builds all of them."""

@@ -21,7 +21,7 @@ from raftkv.storage.backend.snapshot.intervals import IntervalPages
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.state.lease.lessor import Lessor
     from raftkv.state.mvcc.store import Store
     from raftkv.storage.backend.backend import Backend

@@ -35,7 +35,7 @@ from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.storage.backend.schema import KEY_CHUNK
 
 if TYPE_CHECKING:
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.state.apply.alarms import Alarms
     from raftkv.state.apply.auth_changes import AuthChange
     from raftkv.state.apply.responder import Responder

@@ -20,7 +20,7 @@ import google_crc32c
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.storage.backend.schema import StoredLineage
 
 MAX_TERMS: Final = 48

@@ -12,14 +12,15 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import BadConfChange, ConfChange, ConfChangeSingle, ConfChangeType, decode_conf_change
-from raftkv.raft.confchange import apply_change
+from raftkv.raft.confchange import apply_change, decode_conf_change
+from raftkv.raft.errors import BadConfChange
+from raftkv.raft.types import ConfChange, ConfChangeSingle, ConfChangeType
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.membership.errors import ImpossibleChange, TooManyLearners
 from raftkv.state.membership.members import Member, Members
 
 if TYPE_CHECKING:
-    from raftkv.raft import ConfState
+    from raftkv.raft.types import ConfState
     from raftkv.storage.backend.handles import WriteTxn
 
 MemberChange = peer_pb2.MemberChange

@@ -20,7 +20,7 @@ from raftkv.storage.backend.schema import Meta, pack_u64
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.state.apply.results import Applied
     from raftkv.state.mvcc.store import Store
     from raftkv.storage.backend.backend import Backend

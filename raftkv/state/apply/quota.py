@@ -9,7 +9,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.state.apply.batch import Kind, requests_in
 
 if TYPE_CHECKING:
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_GRANT_COST_BYTES: Final = 64

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
-    from raftkv.raft import ConfChange
+    from raftkv.raft.types import ConfChange
 
 
 class Response(NamedTuple):

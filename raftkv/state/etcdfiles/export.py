@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.pb.etcdfiles_pb2 import Lease
-from raftkv.raft.codec import decode_conf_state
+from raftkv.raft.codec.records import decode_conf_state
 from raftkv.state.etcdfiles import buckets
 from raftkv.state.etcdfiles.bbolt.writer import Bucket, Item, SmallBucket
 from raftkv.state.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.raft import ConfState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import ConfState
 from raftkv.state.mvcc.codec import key_value, parse_event
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.loader import load_history

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftkv.raft import EntryType
+from raftkv.raft.types import EntryType
 from raftkv.state.apply.batch import HEAD_BYTES
 from raftkv.state.apply.lineage import Lineage
 from raftkv.state.mvcc.compression import decompress_event
@@ -22,7 +22,7 @@ from raftkv.storage.backend.schema import Meta, read_lineage, unpack_revision
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.state.salvage.records import Gaps
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftkv.raft import EntryType
+from raftkv.raft.types import EntryType
 
 if TYPE_CHECKING:
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.storage.wal.remains import WalRemains
 
 

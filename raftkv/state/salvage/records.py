@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.raft import ConfState
-from raftkv.raft.codec import decode_conf_state
+from raftkv.raft.codec.records import decode_conf_state
+from raftkv.raft.types import ConfState
 from raftkv.state.membership.members import Member
 from raftkv.state.mvcc.codec import delete_event, encode_kv, event_key, key_of, live_change, stored_put_bytes
 from raftkv.state.mvcc.compression import head

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry, EntryType
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.batch import (
     HASHED_RESPONSES,
     LOCAL_RESPONSES,

@@ -8,9 +8,3 @@ Both formats have the tables of format 3, but no checksums, and `meta` shares it
 1 also kept the value of a live key in `current`, and may lack `times`. Release 0.7.0 converted in the background, so
 its snapshots may still have an old format.
 """
-
-from raftkv.storage.upgrade.conversion import convert_directory, convert_file, has_old_store
-from raftkv.storage.upgrade.old_remains import in_own_format
-from raftkv.storage.upgrade.old_store import open_saved
-
-__all__ = ["convert_directory", "convert_file", "has_old_store", "in_own_format", "open_saved"]

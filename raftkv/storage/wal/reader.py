@@ -41,7 +41,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftkv.raft import Entry, HardState
+from raftkv.raft.types import Entry, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMetadataError, WalMissingError, from_os_error
 from raftkv.storage.wal.files import SegmentName, list_segments

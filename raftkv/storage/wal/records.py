@@ -38,8 +38,8 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import records as wire
+from raftkv.raft.types import Entry, HardState
 
 MAGIC: Final = b"rkvF"
 FORMAT_VERSION: Final = 1

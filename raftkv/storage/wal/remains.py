@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftkv.raft import Entry, EntryType, HardState
+from raftkv.raft.types import Entry, EntryType, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMissingError
 from raftkv.storage.wal.reader import LogReader, data_end, from_malformed

@@ -24,7 +24,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Final, NamedTuple
 
-from raftkv.raft import Entry, HardState
+from raftkv.raft.types import Entry, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalExistsError, WalIoError, from_os_error
 from raftkv.storage.wal.files import SegmentName, SegmentPool, list_segments, open_segment, remove_leftovers, write_at

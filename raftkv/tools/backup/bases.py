@@ -16,7 +16,7 @@ from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.schema import Meta, unpack_u64
 from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_chunks
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
-from raftkv.storage.upgrade import open_saved
+from raftkv.storage.upgrade.old_store import open_saved
 from raftkv.tools.backup.catalog import FORMAT, Base
 from raftkv.tools.backup.errors import CorruptBackup
 

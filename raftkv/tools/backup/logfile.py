@@ -17,7 +17,7 @@ import zstandard
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import backup_pb2
-from raftkv.raft.codec import WireError
+from raftkv.raft.codec.records import WireError
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, Identities, Recipients, encrypt, is_encrypted
 from raftkv.tools.backup.errors import CorruptBackup
 from raftkv.tools.backup.position import Position, position_after

@@ -12,8 +12,8 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from raftkv.client import Code, Refused
-from raftkv.raft import EntryType
-from raftkv.raft.codec import decode_entries
+from raftkv.raft.codec.records import decode_entries
+from raftkv.raft.types import EntryType
 from raftkv.state.apply.batch import decode_batch
 from raftkv.state.apply.errors import MalformedEntry
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from raftkv.client import AsyncClient
     from raftkv.pb import backup_pb2
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
 
 
 class Position(NamedTuple):

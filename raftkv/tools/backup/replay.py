@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry, EntryType
-from raftkv.raft.codec import WireError, decode_entries
+from raftkv.raft.codec.records import WireError, decode_entries
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.batch import Kind, count_requests, decode_batch, encode_batch
 from raftkv.state.apply.offline import apply_offline, commit_offline, leave_history, load_applier, reclaim
 from raftkv.state.mvcc import times

@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.client import Code, EtcdError, PermissionDenied, Refused
-from raftkv.raft.codec import WireError, decode_entries
+from raftkv.raft.codec.records import WireError, decode_entries
 from raftkv.storage.backend.errors import BackendError
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile

@@ -17,7 +17,7 @@ from raftkv.state.apply.lineage import Lineage, TermStart, request_checksum
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from raftkv.raft import Entry
+    from raftkv.raft.types import Entry
     from raftkv.tools.backup.position import Position
 
 TRACED: Final = TermStart(0, 0, 0, 0)

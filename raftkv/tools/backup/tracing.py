@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from raftkv.raft.codec import WireError, decode_entries
+from raftkv.raft.codec.records import WireError, decode_entries
 from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.system.unnamed_file import unnamed_file

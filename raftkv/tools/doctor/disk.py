@@ -13,11 +13,11 @@ from pathlib import Path
 from time import perf_counter
 from typing import Final, NamedTuple
 
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.storage.backend.space.copy_on_write import copies_on_write
 from raftkv.storage.backend.space.reservation import REWRITTEN_BYTES
 from raftkv.storage.backend.space.volume import Volume, is_container_layer
-from raftkv.storage.wal import Wal
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.scratch import scratch_directory
 from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, Progress, milliseconds
 

@@ -16,7 +16,8 @@ from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot, verify_snapshot
-from raftkv.storage.wal import WalCorruptError, WalFormatError, WalMetadataError, WalMissingError, verify
+from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMetadataError, WalMissingError
+from raftkv.storage.wal.reader import verify
 from raftkv.system.member_paths import LOCK_NAME, MemberPaths
 from raftkv.system.paths import is_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.config.passwords import MAX_PASSWORD_BYTES
 from raftkv.pb import etcdfiles_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_as_user, encode_batch
 from raftkv.state.apply.offline import apply_offline, load_applier, reclaim
 from raftkv.state.auth.identity import Identity

@@ -40,7 +40,8 @@ from raftkv.state.etcdfiles.recognition import (
 )
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
-from raftkv.storage.wal import Wal, WalError, WalFullError
+from raftkv.storage.wal.errors import WalError, WalFullError
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, files_with_suffix, is_file, sync_directory
 from raftkv.system.remedies import remedy_for

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids, write_initial_cluster
 from raftkv.server.bootstrap.initial_cluster import GENESIS, static_initial_cluster
 from raftkv.state.apply.results import Response
@@ -40,8 +40,9 @@ from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_chunks
-from raftkv.storage.upgrade import convert_file, open_saved
-from raftkv.storage.wal import Wal
+from raftkv.storage.upgrade.conversion import convert_file
+from raftkv.storage.upgrade.old_store import open_saved
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, is_directory, sync_directory
 from raftkv.system.unnamed_file import NAMED_PREFIX

@@ -22,8 +22,8 @@ from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.integrity.remains import remains_of_directory, remains_of_file
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, unpack_u64
-from raftkv.storage.upgrade import in_own_format
-from raftkv.storage.wal import salvage_metadata
+from raftkv.storage.upgrade.old_remains import in_own_format
+from raftkv.storage.wal.reader import salvage_metadata
 from raftkv.storage.wal.remains import WalRemains, read_remains
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import is_directory

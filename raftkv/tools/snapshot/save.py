@@ -39,7 +39,7 @@ from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
-from raftkv.storage.upgrade import open_saved
+from raftkv.storage.upgrade.old_store import open_saved
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.scratch import scratch_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.repair.identity import read_identity, wal_location
 from raftkv.storage.backend.durability.datadir import make_directory
-from raftkv.storage.wal import salvage_metadata
+from raftkv.storage.wal.reader import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, sync_directory
 from raftkv.tools.statefulset.peers import leaders, views

@@ -33,7 +33,7 @@ from raftkv.server.transport import protocol
 from raftkv.server.transport.callers import Callers
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.errors import BackendError
-from raftkv.storage.wal import WalError
+from raftkv.storage.wal.errors import WalError
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import sync_directory
 from raftkv.tools.snapshot.restore import restore

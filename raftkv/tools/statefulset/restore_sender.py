@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener

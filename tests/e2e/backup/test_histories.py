@@ -16,8 +16,8 @@ from raftkv.cli.commands import backup as backup_command
 from raftkv.client import Code, Refused
 from raftkv.errors import StartError, UsageError
 from raftkv.pb import backup_pb2
-from raftkv.raft import Entry, EntryType
-from raftkv.raft.codec import encode_entries
+from raftkv.raft.codec.records import encode_entries
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.batch import encode_batch
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, restorable

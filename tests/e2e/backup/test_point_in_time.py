@@ -13,8 +13,8 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.pb import backup_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryType
-from raftkv.raft.codec import decode_entries, encode_entries
+from raftkv.raft.codec.records import decode_entries, encode_entries
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.schema import Meta

@@ -20,7 +20,7 @@ import pytest
 from raftkv.cli.main import run
 from raftkv.config.urls import Url
 from raftkv.storage.backend.space.volume import Mount, Volume
-from raftkv.storage.wal import WalFullError
+from raftkv.storage.wal.errors import WalFullError
 from raftkv.tools.doctor import disk as doctor_disk
 from raftkv.tools.doctor.disk import Timing
 from raftkv.tools.doctor.latency import Latencies

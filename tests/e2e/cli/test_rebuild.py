@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftkv.cli.main import run
-from raftkv.storage.wal import LogPosition
+from raftkv.storage.wal.records import LogPosition
 from raftkv.tools.snapshot.rebuild import Rebuilt
 
 Capture = pytest.CaptureFixture[str]

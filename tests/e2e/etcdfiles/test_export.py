@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import auth_pb2, etcdfiles_pb2, rpc_pb2
-from raftkv.raft import ConfState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import ConfState
 from raftkv.state.etcdfiles.export import etcd_buckets
 from raftkv.state.membership.members import Member
 from raftkv.storage.backend.backend import Backend

@@ -15,7 +15,7 @@ from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta
-from raftkv.storage.upgrade import has_old_store
+from raftkv.storage.upgrade.conversion import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from tests.contract.gateway import Gateway
 from tests.e2e.releases.support import ARCHIVES, HERE, NAME, member_on

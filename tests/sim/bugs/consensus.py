@@ -7,18 +7,20 @@ from types import SimpleNamespace
 from typing import Any
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import NOBODY, Message, MessageType, RawNode, progress, quorum
+from raftkv.raft import progress, quorum
 from raftkv.raft import raft as raft_module
 from raftkv.raft.log import RaftLog
 from raftkv.raft.quorum import VoteResult
 from raftkv.raft.raft import Raft
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.types import NOBODY, Message, MessageType
 from raftkv.server.bootstrap import data_dir, lost_member
 from raftkv.server.bootstrap.lost_member_decision import Place, decide
 from raftkv.server.cluster.inbox import Inbox
 from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.transport.directories import KnownDirectories
-from raftkv.storage.wal import Wal
+from raftkv.storage.wal.wal import Wal
 from tests.sim.bugs import Replacement, bug
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftkv.api.errors import DISK_STALLED
 from raftkv.api.open_streams import OpenStreams
-from raftkv.raft import NOBODY, HardState
+from raftkv.raft.types import NOBODY, HardState
 from raftkv.server.errors import Cause
 from raftkv.server.maintenance import scrubber
 from raftkv.server.repair import rebuild, salvage

@@ -21,7 +21,8 @@ from raftkv.storage.backend.lmdb_file import EMPTY, Tree
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.snapshot.changes import Change, Pages
 from raftkv.storage.backend.space import reservation
-from raftkv.storage.wal import Wal, files, reader, wal
+from raftkv.storage.wal import files, reader, wal
+from raftkv.storage.wal.wal import Wal
 from tests.sim.bugs import Replacement, bug
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from raftkv.raft import Message, MessageType
 from raftkv.raft.raft import Raft
+from raftkv.raft.types import Message, MessageType
 from raftkv.server.cluster.failover import Failover
 from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.transport import link as link_module

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftkv.api.grpc import long_read
-from raftkv.raft import Message, MessageType, RawNode, SoftState
 from raftkv.raft.raft import Raft
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.types import Message, MessageType, SoftState
 from raftkv.server.cluster.inbox import ForwardedProposals
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.consensus.proposals import Proposals

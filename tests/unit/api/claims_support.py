@@ -13,7 +13,7 @@ from raftkv.api.concurrency.local_client import LocalClient
 from raftkv.api.concurrency.lock import Lock
 from raftkv.api.concurrency.lock_queue import Claims, oldest_claim
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.rpc.codes import Code
 from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, encode_batch
 from raftkv.state.mvcc.query import RangeQuery

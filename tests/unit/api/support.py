@@ -19,7 +19,7 @@ from raftkv.api.grpc.lease import LeaseService
 from raftkv.api.grpc.watch import WatchService
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.scheduler import Scheduler, Task
 from raftkv.server.counters import Counters

@@ -13,8 +13,9 @@ from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, USER_EMPTY, Status
 from raftkv.api.grpc import backup as module
 from raftkv.api.grpc.backup import CONFIRM_EVERY_S, Backup
 from raftkv.pb import backup_pb2
-from raftkv.raft import Entry, MemoryStorage
-from raftkv.raft.codec import decode_entries
+from raftkv.raft.codec.records import decode_entries
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.log_readers import GRACE_S, NO_LIMIT, LogReaders

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.api.grpc.hash import Hashes
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.compaction_hashes import KEPT, MAX_SUPERSEDED
 from raftkv.state.apply.applier import Policy

@@ -9,7 +9,9 @@ import pytest
 
 from raftkv.api.http.health import HealthPages
 from raftkv.api.http.router import Pages
-from raftkv.raft import PeerStatus, ProgressState, Role
+from raftkv.raft.progress import ProgressState
+from raftkv.raft.rawnode import PeerStatus
+from raftkv.raft.types import Role
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.http_guard import Guard
 from raftkv.server.conditions import Condition

@@ -9,7 +9,9 @@ import pytest
 
 from raftkv.api.http import member_page
 from raftkv.api.http.router import Pages
-from raftkv.raft import ConfState, PeerStatus, ProgressState, Role, Status
+from raftkv.raft.progress import ProgressState
+from raftkv.raft.rawnode import PeerStatus, Status
+from raftkv.raft.types import ConfState, Role
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.http_guard import Guard
 from raftkv.server.conditions import Conditions

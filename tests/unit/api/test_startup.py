@@ -9,8 +9,8 @@ from typing import Any
 from raftkv.api.errors import status_of
 from raftkv.config.loader import load
 from raftkv.pb import rpc_pb2
-from raftkv.raft import ConfState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import ConfState
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.node import Node
 from raftkv.state.apply.batch import Kind

@@ -14,7 +14,7 @@ from raftkv.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance import list_budget
 from raftkv.state.apply.applier import Policy

@@ -12,22 +12,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.raft import (
-    BadConfChange,
-    Config,
-    ConfState,
-    Entry,
-    EntryType,
-    HardState,
-    MemoryStorage,
-    Message,
-    RawNode,
-    ReadState,
-    Ready,
-    Snapshot,
-    decode_conf_change,
-)
-from raftkv.raft.codec import decode_message, encode_message
+from raftkv.raft.codec.message import decode_message, encode_message
+from raftkv.raft.confchange import decode_conf_change
+from raftkv.raft.config import Config
+from raftkv.raft.errors import BadConfChange
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import ConfState, Entry, EntryType, HardState, Message, ReadState, Ready, Snapshot
 
 Applied = tuple[int, int, bytes]
 """(index, term, data) of one applied entry: the state machine is the list of them."""

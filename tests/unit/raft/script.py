@@ -33,7 +33,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 
-from raftkv.raft import (
+from raftkv.raft.confchange import decode_conf_change
+from raftkv.raft.errors import RaftError
+from raftkv.raft.types import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeTransition,
@@ -43,9 +45,7 @@ from raftkv.raft import (
     EntryType,
     Message,
     MessageType,
-    RaftError,
     Ready,
-    decode_conf_change,
 )
 from tests.unit.raft.cluster import Cluster, FixedRng, Member
 

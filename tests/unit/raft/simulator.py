@@ -11,7 +11,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field, replace
 
-from raftkv.raft import (
+from raftkv.raft.errors import ProposalDropped
+from raftkv.raft.types import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeTransition,
@@ -19,7 +20,6 @@ from raftkv.raft import (
     ConfState,
     Message,
     MessageType,
-    ProposalDropped,
 )
 from tests.unit.raft.cluster import Cluster, Member
 

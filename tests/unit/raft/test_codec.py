@@ -8,7 +8,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft import (
+from raftkv.raft.codec.message import decode_message, encode_message, message_parts
+from raftkv.raft.codec.records import (
+    WireError,
+    decode_conf_state,
+    decode_entries,
+    decode_hard_state,
+    decode_snapshot,
+    encode_conf_state,
+    encode_entries,
+    encode_hard_state,
+    encode_snapshot,
+    entries_parts,
+)
+from raftkv.raft.types import (
     ENTRY_HEADER_SIZE_BYTES,
     ConfState,
     Entry,
@@ -17,21 +30,6 @@ from raftkv.raft import (
     Message,
     MessageType,
     Snapshot,
-)
-from raftkv.raft.codec import (
-    WireError,
-    decode_conf_state,
-    decode_entries,
-    decode_hard_state,
-    decode_message,
-    decode_snapshot,
-    encode_conf_state,
-    encode_entries,
-    encode_hard_state,
-    encode_message,
-    encode_snapshot,
-    entries_parts,
-    message_parts,
 )
 
 U64 = st.integers(0, (1 << 64) - 1)

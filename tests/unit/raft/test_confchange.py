@@ -6,17 +6,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft import (
-    BadConfChange,
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfState,
+from raftkv.raft.confchange import (
+    MAX_CHANGES,
+    apply_change,
+    check,
     decode_conf_change,
     encode_conf_change,
+    enter_joint,
+    leave_joint,
+    simple,
 )
-from raftkv.raft.confchange import MAX_CHANGES, apply_change, check, enter_joint, leave_joint, simple
+from raftkv.raft.errors import BadConfChange
+from raftkv.raft.types import ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfState
 
 ADD, REMOVE, LEARN = ConfChangeType.ADD_VOTER, ConfChangeType.REMOVE, ConfChangeType.ADD_LEARNER
 SINGLES = st.builds(ConfChangeSingle, st.sampled_from(ConfChangeType), st.integers(0, 6))

@@ -11,21 +11,11 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.raft import (
-    BadMessage,
-    Config,
-    ConfState,
-    Entry,
-    EntryType,
-    HardState,
-    MemoryStorage,
-    Message,
-    MessageType,
-    ProposalDropped,
-    RawNode,
-    Snapshot,
-    WalCorrupt,
-)
+from raftkv.raft.config import Config
+from raftkv.raft.errors import BadMessage, ProposalDropped, WalCorrupt
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot
 from tests.support.examples import examples
 
 SMALL = st.integers(0, 6)

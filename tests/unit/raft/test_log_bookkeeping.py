@@ -6,18 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft import (
-    Compacted,
-    ConfState,
-    Entry,
-    MemoryStorage,
-    Snapshot,
-    SnapshotUnavailable,
-    Unavailable,
-    WalCorrupt,
-)
+from raftkv.raft.errors import Compacted, SnapshotUnavailable, Unavailable, WalCorrupt
 from raftkv.raft.log import RaftLog, Unstable
 from raftkv.raft.progress import Inflights, Progress, ProgressState
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import ConfState, Entry, Snapshot
 
 
 def entries(*positions: tuple[int, int]) -> list[Entry]:

@@ -10,26 +10,24 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import (
-    BadMessage,
+from raftkv.raft.config import Config
+from raftkv.raft.errors import BadMessage, ProposalDropped, WalCorrupt
+from raftkv.raft.raft import APPENDS_PER_ACK
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeType,
-    Config,
     ConfState,
     Entry,
     HardState,
-    MemoryStorage,
     Message,
     MessageType,
-    ProposalDropped,
-    RawNode,
     Ready,
     Role,
     Snapshot,
-    WalCorrupt,
 )
-from raftkv.raft.raft import APPENDS_PER_ACK
 from tests.unit.raft.cluster import three
 
 T = MessageType

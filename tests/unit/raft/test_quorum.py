@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft import UNLIMITED, ConfState
 from raftkv.raft.progress import Tracker
 from raftkv.raft.quorum import VoteResult, joint_value, joint_vote, majority_value, majority_vote
+from raftkv.raft.types import UNLIMITED, ConfState
 
 VALUES = st.lists(st.integers(0, 12), max_size=7)
 VOTERS = st.frozensets(st.integers(1, 7), max_size=6).map(lambda ids: tuple(sorted(ids)))

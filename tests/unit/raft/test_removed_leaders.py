@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.raft import ConfChange, ConfChangeSingle, ConfChangeType, ConfState, Message, MessageType
+from raftkv.raft.types import ConfChange, ConfChangeSingle, ConfChangeType, ConfState, Message, MessageType
 from tests.unit.raft.cluster import Cluster, Member
 
 MAX_TICKS = 200

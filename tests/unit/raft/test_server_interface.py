@@ -10,25 +10,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft import (
+from raftkv.raft.confchange import encode_conf_change
+from raftkv.raft.config import Config
+from raftkv.raft.errors import BadConfig, WalCorrupt
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeType,
-    Config,
     ConfState,
     Entry,
     EntryType,
     HardState,
-    MemoryStorage,
     Message,
     MessageType,
-    RawNode,
     Ready,
     Snapshot,
-    WalCorrupt,
-    encode_conf_change,
 )
-from raftkv.raft.errors import BadConfig
 
 ME, ONE, TWO = 1, 2, 3
 

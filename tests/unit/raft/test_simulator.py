@@ -6,10 +6,9 @@ import os
 
 import pytest
 
-from raftkv.raft import Message, MessageType
 from raftkv.raft.progress import Tracker
 from raftkv.raft.raft import _HANDLERS, Raft
-from raftkv.raft.types import Role
+from raftkv.raft.types import Message, MessageType, Role
 from tests.unit.raft.simulator import Simulator
 
 

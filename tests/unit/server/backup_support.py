@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry, HardState
+from raftkv.raft.types import Entry, HardState
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.storage.backend.backend import Backend

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import BadMessage, Message
+from raftkv.raft.errors import BadMessage
+from raftkv.raft.types import Message
 from raftkv.rpc.codes import Code
 from raftkv.server.transport.callers import Callers, digest_of
 from raftkv.server.transport.link import PEER_LIMITS

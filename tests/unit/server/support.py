@@ -7,7 +7,10 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from raftkv.raft import Config, ConfState, HardState, MemoryStorage, RawNode
+from raftkv.raft.config import Config
+from raftkv.raft.rawnode import RawNode
+from raftkv.raft.storage import MemoryStorage
+from raftkv.raft.types import ConfState, HardState
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads

@@ -12,7 +12,7 @@ from raftkv.api.errors import status_of
 from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryType, HardState, Ready
+from raftkv.raft.types import Entry, EntryType, HardState, Ready
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.conditions import Condition
 from raftkv.server.consensus.apply_queue import MAX_WORK
@@ -27,7 +27,9 @@ from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
-from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
+from raftkv.storage.wal.errors import WalIoError
+from raftkv.storage.wal.kernel_sync import KernelSync
+from raftkv.storage.wal.wal import SyncResult, Wal
 from tests.support.patience import PATIENCE_S
 
 

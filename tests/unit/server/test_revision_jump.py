@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.state.mvcc.jump import LAP, MAX_REVISION, agreed_clock, jump_target
 from raftkv.storage.backend.backend import Backend

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb.peer_pb2 import WitnessedEvent
-from raftkv.raft import NOBODY, Role, SoftState
+from raftkv.raft.types import NOBODY, Role, SoftState
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.reads import Reads
 from raftkv.server.errors import RequestTimedOut

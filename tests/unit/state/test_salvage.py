@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_batch
 from raftkv.state.mvcc.codec import delete_event
 from raftkv.state.mvcc.store import Store

@@ -6,13 +6,14 @@ from contextlib import suppress
 
 import pytest
 
-from raftkv.raft import HardState
+from raftkv.raft.types import HardState
 from raftkv.server.errors import Corrupt
 from raftkv.server.repair.marker import write_marker
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.schema import Meta
-from raftkv.storage.wal import Wal, WalError
+from raftkv.storage.wal.errors import WalError
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.claims import Displaced, guarded
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import write_durably

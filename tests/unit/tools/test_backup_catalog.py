@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from raftkv.errors import StartError
 from raftkv.pb import backup_pb2, peer_pb2
-from raftkv.raft import Entry, EntryType
-from raftkv.raft.codec import encode_entries
+from raftkv.raft.codec.records import encode_entries
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.storage.encryption import NO_IDENTITIES
 from raftkv.tools.backup import logfile

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.errors import StartError
-from raftkv.raft import Entry, EntryType
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.batch import encode_batch
 from raftkv.state.apply.lineage import Lineage, TermStart
 from raftkv.tools.backup.catalog import last_states, plan, read_catalog, read_restorable, restorable

@@ -23,8 +23,8 @@ import pytest
 from bench.harness.ports import free_port
 from raftkv.client import Code, Unavailable
 from raftkv.pb import backup_pb2
-from raftkv.raft import Entry
-from raftkv.raft.codec import decode_entries, encode_entries
+from raftkv.raft.codec.records import decode_entries, encode_entries
+from raftkv.raft.types import Entry
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
 from raftkv.tools.backup.catalog import Base, Status, read_catalog, status_name

@@ -20,8 +20,8 @@ from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import Entry, HardState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import Entry, HardState
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
@@ -32,7 +32,9 @@ from raftkv.server.transport.callers import Callers
 from raftkv.server.transport.protocol import Identity
 from raftkv.server.transport.snapshot_server import IDLE_S, SnapshotServer
 from raftkv.state.apply.batch import Kind, encode_batch
-from raftkv.storage.wal import LogPosition, Wal, WalContents
+from raftkv.storage.wal.reader import WalContents
+from raftkv.storage.wal.records import LogPosition
+from raftkv.storage.wal.wal import Wal
 from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
 from raftkv.version import RAFTKV_VERSION
 from tests.support.stopped_member import booted, close

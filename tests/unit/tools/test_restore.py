@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.errors import ConfigError, StartError
-from raftkv.raft import ConfState, Entry
-from raftkv.raft.codec import decode_conf_state
+from raftkv.raft.codec.records import decode_conf_state
+from raftkv.raft.types import ConfState, Entry
 from raftkv.server.bootstrap.data_dir import Booted, boot
 from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.state.apply.batch import encode_batch
@@ -25,7 +25,7 @@ from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity.last_commit import last_applied
 from raftkv.storage.backend.schema import Meta, unpack_consistent_index
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
-from raftkv.storage.wal import LogPosition
+from raftkv.storage.wal.records import LogPosition
 from raftkv.tools.snapshot.restore import Restored, restore
 from raftkv.tools.snapshot.save import save_offline, snapshot_status
 from tests.support.stopped_member import booted

@@ -14,7 +14,8 @@ from pyrage.x25519 import Identity
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry, EntryType, encode_conf_change
+from raftkv.raft.confchange import encode_conf_change
+from raftkv.raft.types import Entry, EntryType
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.errors import Corrupt, CorruptWal
 from raftkv.server.repair.identity import SavedIdentity, write_identity

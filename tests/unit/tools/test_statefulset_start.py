@@ -15,7 +15,8 @@ from raftkv.errors import StartError, UsageError
 from raftkv.pb.peer_pb2 import MemberRecord, MembersResponse
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.repair.identity import SavedIdentity, write_identity
-from raftkv.storage.wal import ORIGIN, Wal
+from raftkv.storage.wal.records import ORIGIN
+from raftkv.storage.wal.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.tools.statefulset.leftover import former_dir, was_removed
 from raftkv.tools.statefulset.start import EXISTING, Pod, prepare, settings

@@ -15,8 +15,8 @@ from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry, HardState
-from raftkv.raft.codec import WireError
+from raftkv.raft.codec.records import WireError
+from raftkv.raft.types import Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, CorruptData, DirectoryLock, boot
 from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.storage.backend.backend import Backend
@@ -24,7 +24,9 @@ from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpace
 from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.storage.backend.space import map_size
-from raftkv.storage.wal import LogPosition, Wal, WalFullError, WalMissingError
+from raftkv.storage.wal.errors import WalFullError, WalMissingError
+from raftkv.storage.wal.records import LogPosition
+from raftkv.storage.wal.wal import Wal
 from tests.support.stopped_member import close
 
 DEFAULT_MEMBER, DEFAULT_CLUSTER = 0x8E9E05C52164694D, 0xCDF818194E3A8C32

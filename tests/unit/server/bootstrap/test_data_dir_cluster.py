@@ -12,14 +12,15 @@ from hypothesis import strategies as st
 from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.pb import rpc_pb2
-from raftkv.raft import ConfState, Entry, HardState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import ConfState, Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster, static_initial_cluster
 from raftkv.state.apply.batch import Kind, encode_batch
 from raftkv.state.membership.members import Member
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
-from raftkv.storage.wal import ORIGIN, LogPosition, Wal
+from raftkv.storage.wal.records import ORIGIN, LogPosition
+from raftkv.storage.wal.wal import Wal
 from tests.support.stopped_member import close
 
 U64 = st.integers(0, 2**64 - 1)

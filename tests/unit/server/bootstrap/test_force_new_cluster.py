@@ -12,7 +12,8 @@ from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
-from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_change
+from raftkv.raft.confchange import encode_conf_change
+from raftkv.raft.types import ConfState, Entry, EntryType, HardState
 from raftkv.server.bootstrap.data_dir import Booted, boot
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.bootstrap.initial_cluster import GENESIS
@@ -21,7 +22,7 @@ from raftkv.state.apply.member_change import MemberChange, encode_member_change
 from raftkv.state.membership.members import Members
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.durability.datadir import install
-from raftkv.storage.wal import Wal
+from raftkv.storage.wal.wal import Wal
 from tests.support.small_disk import small_file_system
 from tests.support.stopped_member import close
 

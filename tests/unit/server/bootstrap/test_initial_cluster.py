@@ -27,7 +27,8 @@ from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.state.membership.members import Member
-from raftkv.storage.wal import Wal, WalIoError
+from raftkv.storage.wal.errors import WalIoError
+from raftkv.storage.wal.wal import Wal
 from tests.support.async_waiting import until
 from tests.support.stopped_member import close
 from tests.unit.server.peers_support import PEER_SERVER_LIMITS, bound_socket

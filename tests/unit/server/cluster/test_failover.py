@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.config.loader import load
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.server.cluster.failover import Failover
 from tests.support.fakes import FakeLoop
 from tests.unit.server.cluster.support import FakeLink, FakeLinks

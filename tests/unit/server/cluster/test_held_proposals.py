@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import Entry, EntryType, Message, MessageType
+from raftkv.raft.types import Entry, EntryType, Message, MessageType
 from raftkv.server.cluster import held_proposals as module
 from raftkv.server.cluster.held_proposals import HeldProposals
 from tests.support.fakes import FakeLoop

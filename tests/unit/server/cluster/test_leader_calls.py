@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import Role, SoftState
+from raftkv.raft.types import Role, SoftState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.scheduler import Scheduler
 from raftkv.server.cluster import leader_calls as module

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.config.loader import load
 from raftkv.errors import ConfigError
-from raftkv.raft import NOBODY, ConfState
+from raftkv.raft.types import NOBODY, ConfState
 from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.cluster.leadership import Leadership
 from tests.unit.server.cluster.support import FakeLink, FakeLinks

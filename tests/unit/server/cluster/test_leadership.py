@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import ConfState
+from raftkv.raft.types import ConfState
 from raftkv.server.cluster.leadership import PIN_S, Leadership
 from raftkv.server.errors import BadTransferee, NotLeader, Stopped, TransferTooSlow
 from tests.unit.server.cluster.support import FakeLink, FakeLinks

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry, EntryType, ProposalDropped
+from raftkv.raft.errors import ProposalDropped
+from raftkv.raft.types import Entry, EntryType
 from raftkv.server.cluster.lease_checkpoints import LEASES_PER_ENTRY, MAX_WRITE_S, LeaseCheckpoints
 from raftkv.server.cluster.lease_keeper import SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.server.errors import RequestTimedOut

@@ -15,7 +15,8 @@ import pytest
 from raftkv.api.errors import status_of
 from raftkv.config.loader import load
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
+from raftkv.raft.errors import BadMessage
+from raftkv.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.cluster import peer_manager

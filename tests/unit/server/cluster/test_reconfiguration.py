@@ -10,16 +10,9 @@ from unittest.mock import patch
 
 import pytest
 
-from raftkv.raft import (
-    ConfChange,
-    ConfChangeType,
-    Entry,
-    EntryType,
-    Message,
-    MessageType,
-    ProposalDropped,
-    encode_conf_change,
-)
+from raftkv.raft.confchange import encode_conf_change
+from raftkv.raft.errors import ProposalDropped
+from raftkv.raft.types import ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType
 from raftkv.server.cluster import reconfiguration as module
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, Stopped, TooManyRequests

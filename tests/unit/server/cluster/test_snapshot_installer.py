@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from raftkv.pb.peer_pb2 import OpenCopyResponse
-from raftkv.raft import ConfState, Message, MessageType, Snapshot
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import ConfState, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.cluster import snapshot_installer as module
 from raftkv.server.cluster.snapshot_installer import Installer

@@ -9,13 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import (
-    Entry,
-    HardState,
-    Message,
-    MessageType,
-    Snapshot,
-)
+from raftkv.raft.types import Entry, HardState, Message, MessageType, Snapshot
 from raftkv.scheduler import Job, Scheduler, Signal
 from raftkv.server.consensus import log_writer
 from raftkv.server.consensus.apply_queue import ApplyQueue
@@ -24,7 +18,8 @@ from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.errors import ProposalLost
 from raftkv.state.apply.batch import Kind, decode_batch
-from raftkv.storage.wal import LogPosition, SyncResult
+from raftkv.storage.wal.records import LogPosition
+from raftkv.storage.wal.wal import SyncResult
 from tests.support.fakes import FakeLoop
 from tests.unit.server.support import new_core, raft_node
 

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.raft import Entry, Message, MessageType, ProposalDropped
+from raftkv.raft.errors import ProposalDropped
+from raftkv.raft.types import Entry, Message, MessageType
 from raftkv.server.consensus import batcher
 from raftkv.server.errors import ProposalLost, TooManyRequests
 from raftkv.state.apply.batch import Kind, encode_batch

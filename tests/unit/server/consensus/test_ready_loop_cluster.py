@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.raft import ConfState, Entry, EntryType, Message, MessageType, Snapshot
+from raftkv.raft.types import ConfState, Entry, EntryType, Message, MessageType, Snapshot
 from raftkv.server.consensus import apply_queue, batcher
 from raftkv.state.apply.batch import Kind, decode_batch, encode_batch
 from tests.unit.server.consensus.support import ME, Harness, fake_wal_syncer

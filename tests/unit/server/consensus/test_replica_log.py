@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import ENTRY_HEADER_SIZE_BYTES, Compacted, ConfState, Entry, HardState, Snapshot
+from raftkv.raft.errors import Compacted
+from raftkv.raft.types import ENTRY_HEADER_SIZE_BYTES, ConfState, Entry, HardState, Snapshot
 from raftkv.server.consensus import replica_log as module
 from raftkv.server.consensus.replica_log import ReplicaLog
 

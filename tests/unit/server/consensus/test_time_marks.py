@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import ProposalDropped
+from raftkv.raft.errors import ProposalDropped
 from raftkv.server.consensus import time_marks as module
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.time_marks import MAX_CLOCK_BEHIND_S, TimeMarks

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.server.consensus.timeout_errors import TimeoutErrors
 from raftkv.server.errors import (
     NoLeaderInTime,

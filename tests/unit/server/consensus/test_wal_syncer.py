@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import Entry, HardState
+from raftkv.raft.types import Entry, HardState
 from raftkv.server.consensus.wal_syncer import WalSyncer
-from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
+from raftkv.storage.wal.errors import WalIoError
+from raftkv.storage.wal.kernel_sync import KernelSync
+from raftkv.storage.wal.wal import SyncResult, Wal
 from tests.support.patience import PATIENCE_S
 
 

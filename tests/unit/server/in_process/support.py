@@ -18,7 +18,7 @@ from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.config.loader import load
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import MethodKind, build_routes
 from raftkv.server.bootstrap.data_dir import boot

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.raft.types import NOBODY, Message, MessageType
 from raftkv.rpc.codes import RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes

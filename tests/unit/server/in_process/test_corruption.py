@@ -10,7 +10,7 @@ import lmdb
 import pytest
 
 from raftkv.api.errors import STOPPED, status_of
-from raftkv.raft import Message, MessageType
+from raftkv.raft.types import Message, MessageType
 from raftkv.server.errors import Corrupt, CorruptWal, Stopped
 from raftkv.server.node import Node
 from raftkv.storage.backend.errors import CorruptionError, SchemaError, TooManyPinsError

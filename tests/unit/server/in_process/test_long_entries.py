@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Message, MessageType
+from raftkv.raft.types import Message, MessageType
 from raftkv.server.consensus import apply_queue
 from raftkv.state.apply.batch import Kind
 from raftkv.state.mvcc import writer

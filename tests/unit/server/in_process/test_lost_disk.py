@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from raftkv.raft import NOBODY
+from raftkv.raft.types import NOBODY
 from raftkv.server.errors import DataDirectoryMismatch
 from tests.support.async_waiting import until
 from tests.support.patience import PATIENCE_S

@@ -16,7 +16,7 @@ import pytest
 
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
-from raftkv.raft import EntryType, Message, MessageType
+from raftkv.raft.types import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal, promotions
 from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.errors import DataDirectoryMismatch, Forwarded, Removed

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.raft.types import NOBODY, Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.server.errors import NotLeader, Stopped
 from raftkv.server.transport import link

@@ -14,7 +14,7 @@ from raftkv.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
 from raftkv.server.maintenance import disk_stall, store_checkpoints
 from raftkv.state.apply.batch import Kind
 from raftkv.storage.backend.durability.store_checkpoint import Checkpoint
-from raftkv.storage.wal import Wal
+from raftkv.storage.wal.wal import Wal
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
 from tests.unit.server.in_process.support import Api, InProcessCluster, InProcessMember, MakeCluster

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import ConfState
+from raftkv.raft.types import ConfState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.checked_file import write_checked
 from raftkv.server.errors import Cause, Corrupt, Diverged

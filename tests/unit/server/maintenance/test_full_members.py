@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import ConfState
+from raftkv.raft.types import ConfState
 from raftkv.server.maintenance.full_members import (
     COLLECT_REPORTS_S,
     REPORT_TTL_S,

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.observability.histogram import Histogram
 from raftkv.server.maintenance.store_checkpoints import APPLIED_S, INTERVAL_S, MAX_INTERVAL_S, MAX_SEGMENTS, Checkpoints
-from raftkv.storage.wal import SEGMENT_BYTES
+from raftkv.storage.wal.wal import SEGMENT_BYTES
 from tests.support.patience import PATIENCE_S
 
 CATCH_UP = 10

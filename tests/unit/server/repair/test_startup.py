@@ -21,8 +21,8 @@ from raftkv.config.loader import load
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry, HardState
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec.records import encode_conf_state
+from raftkv.raft.types import Entry, HardState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
@@ -44,7 +44,9 @@ from raftkv.storage.backend import header
 from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
-from raftkv.storage.wal import Wal, WalFormatError, files
+from raftkv.storage.wal import files
+from raftkv.storage.wal.errors import WalFormatError
+from raftkv.storage.wal.wal import Wal
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
 from raftkv.version import RAFTKV_VERSION
 from tests.support.patience import PATIENCE_S

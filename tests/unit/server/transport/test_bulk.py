@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import Message, MessageType
+from raftkv.raft.types import Message, MessageType
 from raftkv.rpc.codes import Code
 from raftkv.server.transport import bulk
 from raftkv.server.transport import link as module

@@ -12,7 +12,7 @@ import pytest
 from raftkv.api.listeners import Purpose, Serving, bind
 from raftkv.config.loader import load
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry, Message, MessageType
+from raftkv.raft.types import Entry, Message, MessageType
 from raftkv.server.security.tls import load_tls
 from raftkv.server.transport.link import Link
 from raftkv.server.transport.protocol import PROBE

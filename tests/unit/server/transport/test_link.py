@@ -7,7 +7,7 @@ from typing import Any, Final
 import pytest
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import Message, MessageType
+from raftkv.raft.types import Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.transport import link as module

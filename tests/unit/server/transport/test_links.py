@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import ConfState, Message, MessageType, Snapshot
+from raftkv.raft.types import ConfState, Message, MessageType, Snapshot
 from raftkv.server.transport import links as module
 from raftkv.server.transport.links import Links
 from raftkv.state.membership.members import Member

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import ConfState, Entry, Message, MessageType, Snapshot
-from raftkv.raft.codec import WireError
+from raftkv.raft.codec.records import WireError
+from raftkv.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import build_routes
 from raftkv.server.transport import protocol as p

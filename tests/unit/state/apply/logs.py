@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import ConfChangeTransition, Entry
+from raftkv.raft.types import ConfChangeTransition, Entry
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.batch import Kind
 from tests.unit.state.apply.support import (

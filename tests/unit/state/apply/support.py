@@ -14,8 +14,9 @@ from typing import Any, TypeAlias
 from google.protobuf.message import Message
 
 from raftkv.pb import peer_pb2, quota_pb2, rpc_pb2
-from raftkv.raft import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType, encode_conf_change
-from raftkv.raft.codec import decode_conf_state, encode_conf_state
+from raftkv.raft.codec.records import decode_conf_state, encode_conf_state
+from raftkv.raft.confchange import encode_conf_change
+from raftkv.raft.types import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType
 from raftkv.state.apply.alarms import Alarms
 from raftkv.state.apply.applier import Applier
 from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, encode_batch, requests_in

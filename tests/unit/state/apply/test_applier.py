@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryType
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.batch import Kind
 from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm

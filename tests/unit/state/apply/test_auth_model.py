@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.auth.errors import (
     AuthError,
     AuthFailed,

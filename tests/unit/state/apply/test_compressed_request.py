@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.pb.rpc_pb2 import Compare, PutRequest, RequestOp, TxnRequest
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.batch import (
     COMPRESSED_VALUES,
     ENFORCED_QUOTAS,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.batch import Kind, encode_as_user, encode_batch
 from raftkv.state.apply.quota import highest_cost
 from raftkv.state.auth.identity import Identity

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.results import Applied
 from tests.support.examples import examples
 from tests.unit.state.apply.logs import logs

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply import lineage as module
 from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend.schema import Meta, pack_consistent_index, pack_u64, read_lineage

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from hypothesis import given, settings
 
-from raftkv.raft import ConfState, Entry
+from raftkv.raft.types import ConfState, Entry
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.applier import Applier
 from raftkv.state.apply.batch import Kind

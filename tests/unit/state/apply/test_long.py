@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply import applier
 from raftkv.state.apply import txn as transactions
 from raftkv.state.apply.applier import Policy

@@ -11,7 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import (
+from raftkv.raft.confchange import apply_change, check, decode_conf_change
+from raftkv.raft.types import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeTransition,
@@ -19,9 +20,7 @@ from raftkv.raft import (
     ConfState,
     Entry,
     EntryType,
-    decode_conf_change,
 )
-from raftkv.raft.confchange import apply_change, check
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.apply.member_change import decode_member_change, encode_member_change

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply import offline
 from raftkv.state.apply.growth import batch_growth
 from raftkv.state.apply.offline import apply_offline, commit_offline, reclaim

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply import prefix_quotas
 from raftkv.state.apply.applier import Policy
 from raftkv.state.apply.batch import (

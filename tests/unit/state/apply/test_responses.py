@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-from raftkv.raft import Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply import applier as applier_module
 from raftkv.state.apply import work
 from raftkv.state.apply.applier import Policy

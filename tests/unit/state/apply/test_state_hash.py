@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry, EntryType
+from raftkv.raft.types import Entry, EntryType
 from raftkv.state.apply.applier import REJECTIONS
 from raftkv.state.apply.errors import NoSpaceAlarm
 from raftkv.state.apply.results import Response

@@ -30,7 +30,9 @@ from raftkv.storage.backend.schema import (
 )
 from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.backend.snapshot.new_store import NewStore
-from raftkv.storage.upgrade import conversion, convert_directory, has_old_store, open_saved
+from raftkv.storage.upgrade import conversion
+from raftkv.storage.upgrade.conversion import convert_directory, has_old_store
+from raftkv.storage.upgrade.old_store import open_saved
 from tests.support.store_check import check
 from tests.support.store_writes import delete_range, new_writer
 from tests.support.tables import make_old_data_file

@@ -5,9 +5,11 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
-from raftkv.raft import Entry, EntryType, HardState
-from raftkv.storage.wal import LogPosition, Wal, WalContents
+from raftkv.raft.types import Entry, EntryType, HardState
+from raftkv.storage.wal.reader import WalContents
+from raftkv.storage.wal.records import LogPosition
 from raftkv.storage.wal.synced_mark import MARK_NAME
+from raftkv.storage.wal.wal import Wal
 
 SEGMENT_BYTES = 4096
 METADATA = b"node 1 of cluster 2"

@@ -9,20 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import HardState
-from raftkv.storage.wal import (
-    LogPosition,
-    Wal,
-    WalContents,
-    WalCorruptError,
-    WalIoError,
-    WalMissingError,
-    files,
-    verify,
-)
+from raftkv.raft.types import HardState
+from raftkv.storage.wal import files
 from raftkv.storage.wal.deleter import Deleter
-from raftkv.storage.wal.reader import LogReader
+from raftkv.storage.wal.errors import WalCorruptError, WalIoError, WalMissingError
+from raftkv.storage.wal.reader import LogReader, WalContents, verify
+from raftkv.storage.wal.records import LogPosition
 from raftkv.storage.wal.synced_mark import MARK_NAME
+from raftkv.storage.wal.wal import Wal
 from tests.unit.storage.wal.simulated_disk import SECTOR, PowerCut, SimulatedDisk
 from tests.unit.storage.wal.support import (
     SEGMENT_BYTES,

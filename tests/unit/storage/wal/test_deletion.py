@@ -7,7 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.storage.wal import Wal, deleter, files
+from raftkv.storage.wal import deleter, files
+from raftkv.storage.wal.wal import Wal
 from tests.unit.storage.wal.support import SEGMENT_BYTES, Deletions, create, entry, read, save, segments
 
 NO_SPACE = OSError(errno.ENOSPC, "No space left on device")

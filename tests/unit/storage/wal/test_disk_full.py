@@ -11,9 +11,9 @@ from typing import NoReturn
 
 import pytest
 
-from raftkv.raft import HardState
-from raftkv.storage.wal import WalFullError, WalIoError
+from raftkv.raft.types import HardState
 from raftkv.storage.wal import wal as wal_module
+from raftkv.storage.wal.errors import WalFullError, WalIoError
 from tests.unit.storage.wal.support import SEGMENT_BYTES, create, entry, flip, lose_mark, read, reopen, save, segments
 
 

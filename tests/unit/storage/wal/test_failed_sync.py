@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import HardState
-from raftkv.storage.wal import WalIoError
+from raftkv.raft.types import HardState
+from raftkv.storage.wal.errors import WalIoError
 from tests.unit.storage.wal.simulated_disk import SimulatedDisk
 from tests.unit.storage.wal.support import abandon, create, entries, entry, read, reopen, save, segments
 

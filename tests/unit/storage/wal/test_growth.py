@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import Entry
-from raftkv.storage.wal import Wal, files
+from raftkv.raft.types import Entry
+from raftkv.storage.wal import files
+from raftkv.storage.wal.wal import Wal
 from tests.unit.storage.wal.support import abandon, create, entry, read, reopen, save, segments
 
 FIRST_BYTES = 1024

@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import Entry, HardState
-from raftkv.storage.wal import KernelSync, Wal, WalIoError
+from raftkv.raft.types import Entry, HardState
+from raftkv.storage.wal.errors import WalIoError
+from raftkv.storage.wal.kernel_sync import KernelSync
+from raftkv.storage.wal.wal import Wal
 
 pytestmark = pytest.mark.disk
 

@@ -8,16 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import EntryType, HardState
-from raftkv.storage.wal import (
-    LogPosition,
-    WalCorruptError,
-    WalExistsError,
-    WalIoError,
-    WalMissingError,
-    verify,
-)
+from raftkv.raft.types import EntryType, HardState
 from raftkv.storage.wal import wal as wal_module
+from raftkv.storage.wal.errors import WalCorruptError, WalExistsError, WalIoError, WalMissingError
+from raftkv.storage.wal.reader import verify
+from raftkv.storage.wal.records import LogPosition
 from tests.unit.storage.wal.support import (
     METADATA,
     SEGMENT_BYTES,

@@ -8,8 +8,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from raftkv.raft import HardState
-from raftkv.storage.wal import LogPosition
+from raftkv.raft.types import HardState
+from raftkv.storage.wal.records import LogPosition
 from tests.support.examples import examples
 from tests.unit.storage.wal.support import LogModel, abandon, create, entries, reopen
 

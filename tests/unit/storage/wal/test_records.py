@@ -4,10 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft import Entry, EntryType, HardState, codec
-from raftkv.storage.wal import LogPosition
+from raftkv.raft.codec import records as codec
+from raftkv.raft.types import Entry, EntryType, HardState
 from raftkv.storage.wal import records as r
 from raftkv.storage.wal.reader import data_end
+from raftkv.storage.wal.records import LogPosition
 
 u64 = st.integers(0, 2**64 - 1)
 u32 = st.integers(0, 2**32 - 1)

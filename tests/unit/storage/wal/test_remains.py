@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.raft import Entry, EntryType, HardState
+from raftkv.raft.types import Entry, EntryType, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMetadataError
 from raftkv.storage.wal.files import SegmentName
