@@ -18,6 +18,7 @@ from raftkv.storage.upgrade.conversion import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from tests.e2e.releases.support import HERE, NAME, member_on
 from tests.support.archives import differences, unpack
+from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
 from tests.support.old_releases import Releases
 from tests.support.patience import PATIENCE_S
@@ -91,7 +92,7 @@ def test_conversion_on_a_full_disk_says_how_much_space_it_needs(tmp_path: Path) 
         try:
             member.spawn()
             assert member.wait_exit() == 1
-            assert "MB of disk space in" in member.log_text()
+            assert "MB of disk space on" in member.log_text()
             assert "Free up space there" in member.log_text()
             assert _store_files(member.data_dir) == before
             (disk / "others").unlink()
@@ -126,6 +127,12 @@ def test_tools_that_read_an_old_store_leave_it_as_it_is(tmp_path: Path, releases
     del expected["members"]
     with member_on(tmp_path) as member:
         assert not differences(expected, dump_state(member.client))
+
+
+def test_offline_defragmentation_says_that_it_has_converted_the_store(tmp_path: Path) -> None:
+    unpack(FORMAT_1, tmp_path)
+    said = [run_cli(("defrag", f"--data-dir={tmp_path / 'data'}")) for _ in range(2)]
+    assert [(each.returncode, b"converted the store" in each.stderr) for each in said] == [(0, True), (0, False)]
 
 
 def test_corrupt_old_store_is_not_converted_and_can_be_salvaged(tmp_path: Path) -> None:

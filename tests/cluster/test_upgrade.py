@@ -15,7 +15,7 @@ from tests.cluster.load import History, value_of
 from tests.cluster.peer_calls import call, claim
 from tests.e2e.etcdfiles.workload import log_in
 from tests.support.archive_workload import text
-from tests.support.cli import run_raising
+from tests.support.cli import run_cli, run_raising
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
 from tests.support.old_releases import COMMITS, FORMAT_2, PREVIOUS, TOO_OLD, Releases
@@ -255,6 +255,10 @@ def test_a_member_that_skips_a_release_refuses_to_start_and_is_upgraded_in_steps
     written = {b"before": member.client.put(b"before", value_of(b"before")).header.revision}
     assert member.terminate() == 0, member.tail()
     _check_refuses_to_start(member)
+    before, source = _modified_ns(member), cluster.leader().peer_url
+    refused = run_cli(("rebuild", f"--data-dir={member.data_dir}", f"--from={source}"))
+    assert (refused.returncode, _modified_ns(member)) == (1, before)
+    assert HOW_TO_UPGRADE.encode() in refused.stderr
     aside = member.data_dir.rename(member.data_dir.with_name("aside"))
     _check_refuses_to_start(member)  # instead of having itself replaced
     member.wipe()
@@ -286,6 +290,10 @@ def test_an_older_member_is_rejected_while_the_others_serve_and_restart(
             old.wait_logged(TEXT_PROTOCOL)
         first.wait_logged(f"it runs raftkv {TOO_OLD}, and this release needs {OLDEST_PEER} or later")
         first.wait_logged(HOW_TO_UPGRADE)
+        finding = f"{left.name} does not serve: it runs raftkv {TOO_OLD}".encode()
+        wait_until(
+            "status names the cause", lambda: finding in run_cli(("status", "--endpoints", first.endpoint)).stdout
+        )
         cluster.kill9(first, second)
         written = {b"later": cluster.start().leader().client.put(b"later", value_of(b"later")).header.revision}
     finally:

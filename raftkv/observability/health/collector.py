@@ -13,7 +13,7 @@ from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.observability.health.conditions import REMEDIES, WITHOUT_DATA
+from raftkv.observability.health.conditions import REMEDIES, TOO_OLD, WITHOUT_DATA
 from raftkv.observability.health.splits import split_endpoints
 from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Report, Unreachable
 
@@ -53,9 +53,11 @@ class Collector:
         report = self._reports.get(member.ID)
         error, outage = self._errors.get(member.ID, ("", Outage.OTHER))
         view = MemberView(member, report, error, is_connected, outage)
+        conditions = self._told_to_peers(member.ID)
+        if TOO_OLD in conditions:  # only its peers know why it waits
+            return view._replace(by_peers=conditions, outage=Outage.OTHER)
         if report is not None or outage & (Outage.STARTING | Outage.REPAIRING):  # it has spoken for itself
             return view
-        conditions = self._told_to_peers(member.ID)
         if WITHOUT_DATA in conditions:
             return view._replace(error=conditions[WITHOUT_DATA], outage=Outage.STARTING)
         return view._replace(by_peers=conditions)

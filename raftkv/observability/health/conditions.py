@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 WITHOUT_DATA: Final = "without_data"
+TOO_OLD: Final = "too_old"
 _RECOVERS: Final = "It recovers by itself. If this lasts, read its log."
 REMEDIES: Final = {
+    TOO_OLD: "Upgrade it: docs/operations/upgrading.md.",
     "stalled": (
         "Check the device and the kernel log there. The member recovers by itself when the disk responds. "
         "See docs/operations/maintenance.md, 'A stalled disk'."

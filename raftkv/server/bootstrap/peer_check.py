@@ -36,7 +36,7 @@ async def reject_older_peers(
         if isinstance(reply, Reply) and (reason := too_old(reply.probe.version)):
             raise StartError(
                 f"the member {peer.name or f'{peer.ID:x}'} at {','.join(peer.peerURLs)} is too old: {reason}",
-                f"Nothing was changed, so this member can start with that release. {HOW_TO_UPGRADE}",
+                f"Nothing was changed: the release that last wrote this data still opens it. {HOW_TO_UPGRADE}",
             )
 
 

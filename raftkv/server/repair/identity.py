@@ -12,7 +12,9 @@ import os
 from shlex import quote
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from raftkv.raft.types import NOBODY
 from raftkv.server.bootstrap.data_dir import Ids
+from raftkv.server.bootstrap.peer_check import reject_older_peers
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport.callers import Callers, new_secret
 from raftkv.server.transport.protocol import Identity
@@ -112,6 +114,17 @@ def salvage_members(data_dir: Path) -> list[Member]:
 def known_peer_urls(data_dir: Path) -> list[tuple[str, ...]]:
     """According to each source that is intact. The saved copy comes first: it is at least as recent as the store."""
     return [each.peer_urls for each in (read_identity(data_dir), salvage_identity(data_dir)) if each]
+
+
+async def reject_skipped_release(data_dir: Path, tls: Tls | None) -> None:
+    """Raises StartError if a running peer is too old. Only until this release has run on the data: afterwards an old
+    peer must not keep the member down."""
+    saved = read_identity(data_dir) or salvage_identity(data_dir)
+    if saved is not None and saved.release != RAFTKV_VERSION:
+        # Without a secret, this data has only met peers that ask for none.
+        identity = saved.for_calls if saved.secret else Identity(saved.ids.cluster_id, NOBODY, 0)
+        peers = [each.to_record() for each in salvage_members(data_dir) if each.id != saved.ids.member_id]
+        await reject_older_peers(identity, peers, tls)
 
 
 def write_identity(data_dir: Path, identity: SavedIdentity) -> None:

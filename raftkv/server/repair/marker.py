@@ -1,8 +1,9 @@
 """The durable record that the store or the WAL is corrupt. It stays until the repair is complete.
 
-The facts are in its name, `corrupt-PART.CAUSE`, so they survive a full disk, and corruption of the content, which is
-the reason for the logs. Releases up to 0.7.0 wrote `corrupt-PART`, from 0.4.0 on as a hard link of that name. Without
-such a link its cause is taken from the text.
+The facts are in file names, so they survive a full disk, and corruption of the content, which is the reason for the
+logs. The file has two names: `corrupt-PART`, and `corrupt-PART.CAUSE` as a hard link of it. The previous release looks
+for the first, and without it would serve the corrupt data after a rollback. If there is no such link, as in the data of
+0.3.0, the cause is taken from the text.
 """
 
 from __future__ import annotations
@@ -30,13 +31,19 @@ def write_marker(data_dir: Path, found: Corrupt) -> None:
     """Blocks until it is durable. Raises OSError."""
     path = MemberPaths(data_dir).corrupt(found.part)
     named = _name_with(path, found.cause)
-    if (marker := _find(path)) is None:
+    if not exists(path):
+        _remove_causes(path)
         _write(named, found)
-    else:
-        os.rename(marker, named)
-    for other in _existing(path):
-        if other != named:
-            os.unlink(other)
+        try:
+            os.link(named, path)
+        except OSError:  # no hard links, or no space for a second name
+            os.rename(named, path)
+    elif _linked_cause(path) is not found.cause:
+        _remove_causes(path)
+        with suppress(OSError):
+            os.link(path, named)
+        if _read_text(path) != str(found):  # a full disk would lose the text that earlier releases need
+            _write(path, found)
     sync_directory(path.parent)
 
 
@@ -48,33 +55,38 @@ def read_marker(data_dir: Path) -> Corrupt | None:
 def read_marker_of(data_dir: Path, kind: type[Corrupt]) -> Corrupt | None:
     """Reads the marker of the store or that of the WAL. Raises OSError."""
     path = MemberPaths(data_dir).corrupt(kind.part)
-    if (marker := _find(path)) is None:
+    if not exists(path):
         return None
-    text = _read_text(marker)
-    return kind(text or f"{_NO_REASON} {marker}", _cause_in(text) if marker == path else Cause(marker.suffix[1:]))
+    text = _read_text(path)
+    return kind(text or f"{_NO_REASON} {path}", _linked_cause(path) or _cause_in(text))
 
 
 def clear_marker(data_dir: Path) -> None:
     """Blocks until that is durable. Raises OSError."""
     for kind in (Corrupt, CorruptWal):
-        for marker in _existing(MemberPaths(data_dir).corrupt(kind.part)):
-            os.unlink(marker)
-            sync_directory(marker.parent)
+        path = MemberPaths(data_dir).corrupt(kind.part)
+        if exists(path):
+            os.unlink(path)
+            sync_directory(path.parent)
+        with suppress(OSError):  # they no longer count
+            _remove_causes(path)
 
 
 def _name_with(path: Path, cause: Cause) -> Path:
     return path.with_name(f"{path.name}.{cause.value}")
 
 
-def _existing(path: Path) -> list[Path]:
-    """The names of that part's marker. `path` itself comes first."""
-    return [each for each in (path, *(_name_with(path, cause) for cause in Cause)) if exists(each)]
+def _linked_cause(path: Path) -> Cause | None:
+    for cause in Cause:
+        if exists(named := _name_with(path, cause)) and os.path.samefile(named, path):
+            return cause
+    return None
 
 
-def _find(path: Path) -> Path | None:
-    """The name that counts. 0.3.0 may have written `path` beside an outdated name with a cause."""
-    names = _existing(path)
-    return next((each for each in reversed(names) if os.path.samefile(each, names[0])), None)
+def _remove_causes(path: Path) -> None:
+    for cause in Cause:
+        if exists(named := _name_with(path, cause)):
+            os.unlink(named)
 
 
 def _write(path: Path, found: Corrupt) -> None:
@@ -97,7 +109,7 @@ def _read_text(path: Path) -> str:
 
 
 def _cause_in(text: str) -> Cause:
-    """The cause of a marker whose name has none."""
+    """The cause of a marker that has only one name: one of an earlier release, or a copy."""
     if not text or text.startswith(_NO_REASON):
         return Cause.UNKNOWN
     if any(each in text for each in _DIVERGENCE):

@@ -24,7 +24,7 @@ from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import should_force
 from raftkv.server.bootstrap.initial_cluster import fetch_members
 from raftkv.server.bootstrap.lost_member import LostMember
-from raftkv.server.bootstrap.peer_check import reject_if_peers_running, reject_older_peers
+from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.conditions import Condition, Conditions
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
 from raftkv.server.repair.conflict import clear_conflict, reject_conflict, reject_split
@@ -33,8 +33,7 @@ from raftkv.server.repair.identity import (
     directory_flags,
     known_peer_urls,
     read_identity,
-    salvage_identity,
-    salvage_members,
+    reject_skipped_release,
     wal_location,
 )
 from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
@@ -43,14 +42,13 @@ from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.salvage_decision import Decision
 from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S, Identity
+from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity.check import check_directory
 from raftkv.storage.upgrade.conversion import has_old_store
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.system.remedies import FULL_ERRNOS, remedy_for
-from raftkv.version import RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -111,23 +109,13 @@ class Startup:
     async def open(self, *, crashed: bool = False) -> Booted:
         """`crashed`: a fault killed the last process, so the store is verified before it is opened. May be
         cancelled. Raises StartError."""
-        await self._reject_older_peers()
+        await reject_skipped_release(self._config.data_dir, self._tls)
         for repairs in range(MAX_REPAIRS_PER_START):
             try:
                 return await self._open(verify=crashed or repairs > 0)
             except CorruptData as error:
                 await self._repair(error.found)
         return await self._open(verify=True)
-
-    async def _reject_older_peers(self) -> None:
-        """Only until this release has run on the data: afterwards an old peer must not keep the member down."""
-        data_dir = self._config.data_dir
-        saved = read_identity(data_dir) or salvage_identity(data_dir)
-        if saved is not None and saved.release != RAFTKV_VERSION:
-            # Without a secret, this data has only met peers that ask for none.
-            identity = saved.for_calls if saved.secret else Identity(saved.ids.cluster_id, NOBODY, 0)
-            peers = [each.to_record() for each in salvage_members(data_dir) if each.id != saved.ids.member_id]
-            await reject_older_peers(identity, peers, self._tls)
 
     async def _open(self, *, verify: bool) -> Booted:
         config = self._config

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from google.protobuf.message import DecodeError
 
 from raftkv.config.urls import Url
-from raftkv.observability.health.conditions import WITHOUT_DATA
+from raftkv.observability.health.conditions import TOO_OLD, WITHOUT_DATA
 from raftkv.observability.metrics.tables import new_histogram
 from raftkv.pb import peer_pb2
 from raftkv.raft.types import MessageType
@@ -459,6 +459,7 @@ class Link:
             if self.up and (reason := too_old(probe.version)):
                 # The stream stays open and unused, so the link is down until that process ends.
                 self._go_down(f"{reason}. {HOW_TO_UPGRADE}")
+                self.not_serving = {TOO_OLD: reason}
             if self.up:
                 self.says_it_leads = probe.leader == self.peer_id
                 self.can_lead, self.pins = probe.can_lead, probe.pins_leader

@@ -91,8 +91,9 @@ def _convert(source: Path, metas: MetaPages, copy: Path) -> None:
             needed = units.size(in_use_bytes + records * EVENT_TRAILER_BYTES + RESERVED_BYTES)
             free = units.size(shutil.disk_usage(copy.parent).free)
             raise NoSpaceError(
-                f"the store has the format of an earlier release, and converting it needs about {needed} of disk space "
-                f"in {copy.parent}, which has {free}. The old store is unchanged. Free up space there, and try again"
+                f"the store has the format of an earlier release, and converting it needs up to {needed} of disk space "
+                f"on the volume of {copy.parent}, which has {free}. The old store is unchanged. Free up space there, "
+                "and try again"
             ) from None
     try:
         size_bytes = check_file(copy, ProgressLog(_log, "converting store: verifying the new one")).size_bytes

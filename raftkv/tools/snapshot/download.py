@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.client import AsyncClient, EtcdError, PermissionDenied, Unavailable
+from raftkv.client import AsyncClient, EtcdError, PermissionDenied, Refused, Unavailable
 from raftkv.client._errors import TEXT_LEARNER, cause_in, is_absent, is_sent_away
 from raftkv.client._methods import QUOTA_LIST
 from raftkv.client._starting import not_waiting_for_start
@@ -20,6 +20,7 @@ from raftkv.errors import StartError, UsageError
 from raftkv.pb import quota_pb2
 from raftkv.rpc.causes import TEXT_UNCONFIRMED, Cause
 from raftkv.rpc.codes import Code
+from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
@@ -201,6 +202,11 @@ class OnlineSave:
                 maintenance.snapshot_chunks(own_format=self._own_format, allow_stale=is_stale)
             ) as chunks:
                 async for chunk in chunks:
+                    if not (self._own_format or writer.written_bytes or _may_be_etcd_format(chunk.blob)):
+                        raise Refused(
+                            "this member runs an older release, which cannot write a snapshot in etcd's format; "
+                            "upgrade it, or save the snapshot without --format=etcd"
+                        )
                     writer.write(chunk.blob)
                     if self._progress is not None:
                         self._progress(writer.written_bytes, writer.written_bytes + chunk.remaining_bytes)
@@ -252,6 +258,11 @@ async def _count_quotas(source: _Source) -> int:
     except EtcdError:
         return 0
     return len(response.quotas)
+
+
+def _may_be_etcd_format(first_chunk: bytes) -> bool:
+    """0.1.0 ignores the requested format, and its file would pass for one that etcd can restore."""
+    return not first_chunk or first_chunk.startswith(file_start())
 
 
 def _is_learner_error(failure: EtcdError) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from raftkv.server.repair.identity import reject_skipped_release
 from raftkv.server.repair.kept_files import KEPT_NAME
 from raftkv.server.repair.rebuild import Rebuilt, open_rebuild
 from raftkv.system.member_paths import MemberPaths
@@ -24,6 +25,7 @@ async def rebuild(
 ) -> Rebuilt:
     """Fetch a snapshot from the member at the peer URL `url` (`tls`: for https) and install it. Raises StartError; the
     member is then unchanged, unless the text says otherwise."""
+    await reject_skipped_release(data_dir, tls)
     store_dir = MemberPaths(data_dir).store
     directories = (store_dir, store_dir.parent, wal_dir, store_dir / KEPT_NAME, wal_dir / KEPT_NAME)
     with keeping_owner(*directories), open_rebuild(data_dir, wal_dir, tls) as opened:

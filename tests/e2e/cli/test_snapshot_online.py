@@ -17,6 +17,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
+from raftkv.state.etcdfiles.bbolt.writer import file_start
 
 STORE = bytes(range(256)) * 4
 DIGEST = hashlib.sha256(STORE).digest()
@@ -171,6 +172,14 @@ def test_a_failed_download_leaves_nothing(blobs, end, text, serve, file, capsys)
     assert save(file, [serve(*blobs, end=end)]) == 1
     assert text in capsys.readouterr().err
     assert list(file.parent.iterdir()) == []
+
+
+def test_an_older_release_cannot_send_etcd_format(serve, file, capsys):
+    assert save(file, [serve(STORE, DIGEST)], "--format=etcd") == 1
+    assert "this member runs an older release" in capsys.readouterr().err
+    assert list(file.parent.iterdir()) == []
+    whole = file_start() + STORE[len(file_start()) :]
+    assert save(file, [serve(whole, hashlib.sha256(whole).digest())], "--format=etcd") == 0
 
 
 def test_on_a_full_disk(serve, file, monkeypatch, capsys):

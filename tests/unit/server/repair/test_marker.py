@@ -1,4 +1,4 @@
-"""A marker keeps the cause of a corruption without its content, and those of earlier releases are read."""
+"""A marker keeps the cause of a corruption without its content, and is shared with earlier releases."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_the_cause_survives_a_full_disk(member: Path, cause: Cause) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "write", Mock(side_effect=OSError(errno.ENOSPC, "")))
         write_marker(member.parent, Corrupt("a reason", cause))
-    assert os.listdir(member) == [f"corrupt-store.{cause.value}"]
+    assert sorted(os.listdir(member)) == ["corrupt-store", f"corrupt-store.{cause.value}"]
     assert cause_of(member) is cause
     clear_marker(member.parent)
     assert os.listdir(member) == []
@@ -67,13 +67,20 @@ def test_an_unreadable_marker_has_no_known_cause(member: Path, monkeypatch: pyte
     assert cause_of(member) is Cause.UNKNOWN
 
 
-@pytest.mark.parametrize("is_linked", [True, False], ids=["of 0.7.0", "of 0.3.0, beside an outdated name"])
-def test_of_two_names_the_cause_counts_only_as_a_link(member: Path, is_linked: bool) -> None:
-    (member / "corrupt-wal.diverged").touch()
-    if is_linked:
-        os.link(member / "corrupt-wal.diverged", member / "corrupt-wal")
-    else:
-        (member / "corrupt-wal").touch()
-    assert cause_of(member) is (Cause.DIVERGED if is_linked else Cause.UNKNOWN)
-    write_marker(member.parent, CorruptWal(WAL_ABSORBED, Cause.ABSORBED))
-    assert (os.listdir(member), cause_of(member)) == (["corrupt-wal.absorbed"], Cause.ABSORBED)
+def test_a_name_that_an_earlier_release_left_behind_does_not_count(member: Path) -> None:
+    write_marker(member.parent, Corrupt("a bad record"))
+    (member / "corrupt-store").unlink()
+    assert cause_of(member) is None
+    (member / "corrupt-store").touch()
+    assert cause_of(member) is Cause.UNKNOWN
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+def test_an_earlier_release_finds_its_name_and_text(
+    member: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
+) -> None:
+    if not has_links:
+        monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EPERM, "")))
+    for found in (CorruptWal("a bad frame"), CorruptWal(WAL_ABSORBED, Cause.ABSORBED)):
+        write_marker(member.parent, found)
+        assert ((member / "corrupt-wal").read_text(), cause_of(member)) == (str(found), found.cause)
