@@ -344,7 +344,7 @@ if [ "$COMMAND" = down ]; then
   if [ "$PROJECT" ]; then down "$@"; else echo "there is no cluster"; fi
   exit
 fi
-[ "$PROJECT" ] && [ "$(members -a)" ] || fail "there is no cluster${PROJECT:+ $PROJECT}. Start one: $(typed_up)"
+[ "$PROJECT" ] && [ "$(members -a)" ] || fail "there is no cluster. Start one: $(typed_up)"
 case $COMMAND in kill | pause | start | resume) NAMES=$(members_named "$@") ;; esac
 
 # shellcheck disable=SC2086
