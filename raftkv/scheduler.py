@@ -233,6 +233,10 @@ class Scheduler:
         self.spent_s = 0.0
         """On work that ran immediately, in this iteration."""
 
+    def __len__(self) -> int:
+        """Number of jobs that are queued for a step."""
+        return sum(len(flow.ready) for flows in self._with_ready_jobs.values() for flow in flows)
+
     def add(self, job: Job, flow: Flow | None = None) -> None:
         """Queue the first step. A generator that is closed before it runs no `finally`, so it must not own anything
         yet. Without `flow`, the job is a flow of its own."""

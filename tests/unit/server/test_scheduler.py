@@ -17,11 +17,6 @@ def work(name: str, steps: int, log: list[str]) -> Job:
         log.append(name)
 
 
-def queued(scheduler: Scheduler) -> int:
-    """How many jobs wait for a step."""
-    return sum(len(flow.ready) for flows in scheduler._with_ready_jobs.values() for flow in flows)
-
-
 def broken() -> Job:
     yield None
     raise RuntimeError("a bug")
@@ -56,7 +51,7 @@ def test_jobs_run_round_robin(loop: FakeLoop, scheduler: Scheduler) -> None:
         scheduler.add(work(name, count, log))
     loop.run()
     assert "".join(log) == "abcaca"
-    assert (queued(scheduler), loop.idle) == (0, True)
+    assert (len(scheduler), loop.idle) == (0, True)
 
 
 def test_one_step_runs_per_loop_iteration(loop: FakeLoop, scheduler: Scheduler) -> None:
@@ -81,7 +76,7 @@ def test_job_waiting_for_signal_is_not_queued(loop: FakeLoop, scheduler: Schedul
     signal.notify()
     scheduler.start(waiting(signal, log))
     loop.run()
-    assert (log, queued(scheduler)) == ([], 0)
+    assert (log, len(scheduler)) == ([], 0)
     signal.notify()
     assert log == []
     loop.run()
@@ -109,7 +104,7 @@ def test_cancel_and_stop_close_job_immediately(loop: FakeLoop, scheduler: Schedu
         scheduler.stop()
     else:
         task.cancel()
-    assert (log, queued(scheduler)) == (["released"], 0)
+    assert (log, len(scheduler)) == (["released"], 0)
     signal.notify()
     loop.advance(1)
     assert log == ["released"]
