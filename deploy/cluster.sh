@@ -154,7 +154,8 @@ down() {
     docker volume rm "$volume" >/dev/null || fail "$volume was not deleted. To see what uses it: ${DOCKER:-docker} ps -a --filter volume=$volume"
   done
   delete_old_record
-  [ -z "$(remembered_lines)" ] || write_env '' "$(current_project)"
+  # Without our lines, a plain `docker compose` means the cluster that the user's files name, which needs its own again.
+  [ -z "$(remembered_lines)" ] || write_env '' "$(current_project | grep -vx "$PROJECT" || FILES='' name_by_files)"
   [ -z "$(parts)" ] || note "kept what is not part of the cluster: $(parts | xargs)"
   [ -z "$elsewhere" ] || note "kept the data that is not in volumes of the project:"$'\n'"$elsewhere"
 }
@@ -333,11 +334,7 @@ need_docker
 set_aside_our_lines
 if [ "$COMMAND" = up ]; then up "$@"; exit; fi
 read_project_name
-if [ -z "$PROJECT" ]; then
-  find_project
-  # If a plain `docker compose` means another cluster, the user must say whose data to delete.
-  if [ "$COMMAND" = down ] && deletes_cluster "$@"; then PROJECT=$({ echo "$PROJECT"; current_project; } | sort -u); fi
-fi
+if [ "$COMMAND" = down ] && deletes_cluster "$@"; then find_project_to_overwrite; else find_project; fi
 need_one_project "$COMMAND" "$@"
 [ -z "$PROJECT" ] || check_project
 if [ "$COMMAND" = down ]; then
@@ -351,7 +348,9 @@ case $COMMAND in kill | pause | start | resume) NAMES=$(members_named "$@") ;; e
 case $COMMAND in
   status | logs | query | heal) "$COMMAND" "$@" ;;
   name) echo "$PROJECT" ;;
-  remember) need_compose; load_project ''; remember; echo "a plain 'docker compose' now means $PROJECT" ;;
+  remember)
+    need_compose; load_project ''; remember
+    [ "$(current_project)" = "$PROJECT" ] && echo "a plain 'docker compose' now means $PROJECT" ;;
   etcdctl | raftkv) client "$COMMAND" "$@" || { CODE=$?; report_faults; exit $CODE; } ;;
   faults) FOUND=$(faults) || { echo "$FOUND"; exit 1; }; echo "${FOUND:-no faults}" ;;
   kill) control kill killed $NAMES ;;

@@ -29,7 +29,7 @@ need_docker
 need_compose
 set_aside_our_lines
 read_project_name
-find_project
+find_project_to_overwrite
 need_one_project "$BACKUP"
 : "${PROJECT:=raftkv}"
 check_project

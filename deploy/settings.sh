@@ -15,7 +15,10 @@ OWN_ENV=''    # a copy of .env with only the user's lines, if it has others
 FILES=''      # the cluster's COMPOSE_FILE. If it is empty, Compose finds the files
 CONFIG=''     # what Compose makes of them, in lines such as `services.node1.image raftkv:local`
 FOUND_DATA='' # from member_data, if the members have no containers
-if [ "${COMPOSE_FILE:-}" ] && ! (cd "$TOP" && [ -e "${COMPOSE_FILE%%:*}" ]); then unset COMPOSE_FILE; fi # another application's
+if [ "${COMPOSE_FILE:-}" ] && ! (cd "$TOP" && [ -e "${COMPOSE_FILE%%:*}" ]); then # another application's, or mistyped
+  note "COMPOSE_FILE is not applied, because $TOP has no ${COMPOSE_FILE%%:*}"
+  unset COMPOSE_FILE
+fi
 GIVEN_FILES=${COMPOSE_FILE-none} # an empty one discards the remembered files
 unset COMPOSE_FILE
 
@@ -98,7 +101,7 @@ remember_containers() ( # as they are, and without making their cluster the curr
 
 set_aside_our_lines() { # so that Compose does not apply those of one cluster to another
   [ ! -e "$TOP/.env" ] || [ -r "$TOP/.env" ] || fail "$TOP/.env cannot be read, so nothing was changed"
-  [ -z "$OWN_ENV" ] && [ "$(our_lines)" ] || return 0
+  [ -z "$OWN_ENV${COMPOSE_ENV_FILES:-}" ] && [ "$(our_lines)" ] || return 0 # with such files, Compose reads no .env
   OWN_ENV=$(mktemp "$TOP/.env.tmp.XXXXXX" 2>/dev/null || mktemp)
   trap 'rm -f "$OWN_ENV"' EXIT
   own_lines >"$OWN_ENV"
@@ -114,13 +117,14 @@ compose_files() { with_files -p "$PROJECT" "$@"; }
 name_by_files() { (unset COMPOSE_PROJECT_NAME; with_files config 2>/dev/null) | sed -n 's/^name: //p' | tr -d "\"'"; }
 
 # Sets PROJECT if COMPOSE_FILE, a line of the user's or an override file names it. As for a plain `docker compose`, our
-# lines then count too, unless OWN_LINES_ONLY is set.
+# lines then count too, unless OWN_LINES_ONLY is set or the shell names other files than ours.
 read_project_name() {
-  local lines
+  local lines own_only=${OWN_LINES_ONLY:-}
+  [[ -z ${GIVEN_FILES#none} || $GIVEN_FILES == "$(PROJECT=$(current_project) remembered COMPOSE_FILE)" ]] || own_only=yes
   lines=$({ own_lines; grep_bytes -h '' "${OVERRIDES[@]}"; } | grep_bytes -E '^name:|^[^#]*COMPOSE_(PROJECT_NAME|FILE) *[=:]')
   [ -z "$PROJECT" ] && [ "${GIVEN_FILES#none}$lines" ] || return 0
   need_compose
-  PROJECT=$(FILES=${GIVEN_FILES#none} OWN_ENV=${OWN_LINES_ONLY:+$OWN_ENV} name_by_files) ||
+  PROJECT=$(FILES=${GIVEN_FILES#none} OWN_ENV=${own_only:+$OWN_ENV} name_by_files) ||
     fail "Compose rejects the files of this checkout. See 'docker compose config', or name the cluster with COMPOSE_PROJECT_NAME"
 }
 
@@ -130,6 +134,10 @@ find_project() { # sets PROJECT: what a plain `docker compose` means, unless tha
   current=$(current_project)
   if [ "$current" ] && [ "$(PROJECT=$current members -a)" ]; then PROJECT=$current; fi
   : "${PROJECT:=$(projects)}" "${PROJECT:=$(projects -a)}" "${PROJECT:=$current}" "${PROJECT:=$(projects_with_data)}"
+}
+
+find_project_to_overwrite() { # if a plain `docker compose` means another cluster, the user must say whose data goes
+  [ "$PROJECT" ] || { find_project; PROJECT=$({ echo "$PROJECT"; current_project; } | sort -u); }
 }
 
 need_one_project() { # ARGUMENT... of this script

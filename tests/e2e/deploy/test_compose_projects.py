@@ -341,6 +341,20 @@ def test_a_name_of_its_own_is_remembered(host):
     assert host.changes[-1] == f"{FIVE} -p blue {UP} node4 node5"
 
 
+def test_a_remembered_name_counts_only_with_its_own_files(host):
+    host.run("cluster.sh up", "blue")
+    host.run("cluster.sh down -v", COMPOSE_FILE="deploy/compose.5.yaml")
+    assert "-p raftkv5 " in host.changes[-1]
+
+
+def test_the_default_cluster_gets_its_settings_back_when_another_is_deleted(host):
+    host.run("cluster.sh up", RAFTKV_ROOT_PASSWORD_FILE="/a")
+    host.run("cluster.sh down")
+    host.run("cluster.sh up", "scratch")
+    host.run("cluster.sh down -v", "scratch")
+    assert host.current == {"RAFTKV_ROOT_PASSWORD_FILE": "/a"}
+
+
 def test_up_after_down_returns_to_three_members_that_have_data(host):
     host.add_cluster("raftkv", is_down=True)
     host.run("cluster.sh up 5")
@@ -349,11 +363,12 @@ def test_up_after_down_returns_to_three_members_that_have_data(host):
     assert (host.changes[-1], host.current) == (f"-p raftkv {UP}", {})
 
 
-def test_down_asks_before_it_deletes_another_cluster_than_that_of_plain_compose(host):
+@pytest.mark.parametrize("line", ["cluster.sh down -v", "restore.sh backup.db"])
+def test_another_cluster_than_that_of_plain_compose_is_not_overwritten_unasked(host, line):
     host.run("cluster.sh up 5")
     host.run("cluster.sh down")
     host.add_cluster("raftkv")
-    assert "there are several clusters" in host.run("cluster.sh down -v", code=1)
+    assert "there are several clusters" in host.run(line, code=1)
     assert host.run("cluster.sh name") == "raftkv\n"
 
 
@@ -443,6 +458,16 @@ def test_a_value_of_several_lines_changes_nothing(host):
 def test_the_cluster_starts_although_the_file_cannot_be_written(host):
     host.env.mkdir()
     assert ".env cannot be written" in host.run("cluster.sh up 5")
+    assert "now means" not in host.run("cluster.sh remember", code=1)
+
+
+@pytest.mark.parametrize("given", ["", "prod.env"])
+def test_the_env_files_of_the_user_are_not_replaced(host, given):
+    spy = host.directory / "spy"
+    spy.write_text('#!/bin/sh\necho "$*" >>spied\nexec ./docker compose "$@"\n')
+    spy.chmod(0o755)
+    host.run("cluster.sh up", COMPOSE="./spy", COMPOSE_ENV_FILES=given)
+    assert ("--env-file" in (host.directory / "spied").read_text()) == (not given)
 
 
 @pytest.mark.docker

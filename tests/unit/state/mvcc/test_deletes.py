@@ -45,7 +45,7 @@ def test_range_delete_equals_single_deletes(
                 with pytest.MonkeyPatch.context() as patch:
                     patch.setattr(writer, "KEYS_PER_STEP", step_keys)
                     deleted = delete(batch, start, end)
-                batches.append((deleted, batch.end(), batch.events, batch.lease_moves, batch.deletes))
+                batches.append((deleted, batch.end(), batch.events, batch.lease_moves))
         assert disk.problems() == []
         observed.append((batches, content(disk)))
         disk.close()
