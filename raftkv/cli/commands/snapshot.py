@@ -313,12 +313,16 @@ def _print_as_etcdutl(form: str, *columns: _Column) -> None:
 
 
 _WIDE: Final = 1000
-"""The screen width to assume for the table. On a narrow screen the numbers would be wrapped."""
+"""The screen width to assume for the table. On a narrow screen Rich would truncate the numbers."""
 
 
 def _print_table(status: SnapshotStatus) -> None:
-    from raftkv.cli.output.pretty import Column, Screen, table
+    from rich.box import ASCII
+    from rich.table import Table
 
+    from raftkv.cli.output.pretty import Screen, mark
+
+    table = Table(box=ASCII, show_edge=False)
     cells = {
         "HASH": f"{status.hash:x}",
         "REVISION": str(status.revision),
@@ -328,7 +332,10 @@ def _print_table(status: SnapshotStatus) -> None:
         "VERSION": status.version,
         "SHA-256": "matches" if status.verified else "none",
     }
-    table([Column(title, is_number=True) for title in cells], [list(cells.values())], Screen(width=_WIDE))
+    for heading in cells:
+        table.add_column(heading, justify="right")
+    table.add_row(*(mark(cell, "") for cell in cells.values()))
+    Screen(width=_WIDE).print(table)
 
 
 def hashkv(session: Session) -> None:

@@ -336,7 +336,7 @@ def test_numbers_in_a_table_are_complete(monkeypatch: pytest.MonkeyPatch, capsys
     status = SnapshotStatus(7, 123_456_789_012, 123_456_789_001, 1, 2000, "3.7.0", True)
     monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda *_: status)
     assert run(["snapshot", "status", "f", "-w", "table"]) == 0
-    headings, _, row = (re.split(" {2,}", line.strip()) for line in capsys.readouterr().out.splitlines()[:3])
+    headings, _, row = ([cell.strip() for cell in line.split("|")] for line in capsys.readouterr().out.splitlines()[:3])
     assert headings == ["HASH", "REVISION", "COMPACTED", "TOTAL KEYS", "TOTAL SIZE", "VERSION", "SHA-256"]
     assert row == ["7", "123456789012", "123456789001", "1", "2.0 kB", "3.7.0", "matches"]
 
