@@ -281,7 +281,9 @@ def test_three_members_stay_three_when_one_is_lost(host, is_down):
 def test_files_that_do_not_name_the_project_are_not_needed_for_faults(host):
     host.add_cluster("raftkv")
     (host.directory / "compose.override.yaml").write_text("services: {node5: {}}")
-    assert host.run("cluster.sh kill 1", COMPOSE="false", COMPOSE_FILE="shop.yaml") == "node1 killed\n"
+    killed, note = host.run("cluster.sh kill 1", COMPOSE="false", COMPOSE_FILE="shop.yaml").splitlines()
+    assert killed == "node1 killed"
+    assert "COMPOSE_FILE is not applied" in note
 
 
 @pytest.mark.parametrize("is_down", [False, True])
