@@ -49,7 +49,7 @@ class AsyncMember:
         self._connect_timeout_s: Final = connect_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._lanes: list[_Lane] = []
-        """The first also carries the unary calls. Others are added when there is no room for a stream."""
+        """The first also carries the unary calls. Others are added when all are at their limit of streams."""
         self._server_limit = 2 * MAX_STREAMS
         """What the server has announced last."""
 
