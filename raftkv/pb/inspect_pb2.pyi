@@ -1126,7 +1126,7 @@ class FindRequest(_message.Message):
     END_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     text: _builtins.bytes
-    """The case of ASCII letters is ignored."""
+    """Case is ignored, in every script."""
     start: _builtins.bytes
     """Where to begin, or `next` of the previous response."""
     end: _builtins.bytes
@@ -1315,10 +1315,13 @@ class ValueResponse(_message.Message):
     VALUE_BYTES_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
     IS_CUT_FIELD_NUMBER: _builtins.int
+    IS_SECRET_FIELD_NUMBER: _builtins.int
     value_bytes: _builtins.int
     text: _builtins.str
     is_cut: _builtins.bool
     """The text is truncated."""
+    is_secret: _builtins.bool
+    """The value is a Kubernetes Secret, so `show_secrets` changes the text."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
@@ -1333,10 +1336,11 @@ class ValueResponse(_message.Message):
         value_bytes: _builtins.int = ...,
         text: _builtins.str = ...,
         is_cut: _builtins.bool = ...,
+        is_secret: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "kv", b"kv"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_cut", b"is_cut", "kv", b"kv", "text", b"text", "value_bytes", b"value_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_cut", b"is_cut", "is_secret", b"is_secret", "kv", b"kv", "text", b"text", "value_bytes", b"value_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

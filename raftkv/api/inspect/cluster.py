@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, reject
 from raftkv.api.grpc.status import status_response
 from raftkv.api.http.member_page import describe
+from raftkv.api.inspect.events import timeline
 from raftkv.api.inspect.settings import redacted_response
-from raftkv.display import units
 from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
@@ -35,8 +35,6 @@ from raftkv.observability.health.summary import LEVEL_NAMES, level_of, state_of,
 from raftkv.observability.health.view import REPAIRING, ClusterView, MemberView, Outage, Pages, Report
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.repair import history
-from raftkv.server.timeline.events import merged
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
@@ -154,27 +152,12 @@ class ClusterCheck:
             findings=map(_finding, problems),
             members=(_state(view, each, self._relay.clock_ahead_s(each.id)) for each in view.members),
             quotas=(inspect_pb2.QuotaState(**each._asdict()) for each in prefix_quotas(view)),
-            events=self._timeline(view),
+            events=timeline(view, self._relay),
             time=int(time.time()),
             links=map(_link, links(view)),
             may_have_quorum_elsewhere=may_have_quorum_elsewhere(view),
         )
         return self._context.header_now() + response.SerializeToString()
-
-    def _timeline(self, view: ClusterView) -> Iterator[inspect_pb2.TimelineEvent]:
-        """The events in all reports, with their times converted to this member's clock."""
-        witnessed: list[peer_pb2.WitnessedEvent] = []
-        for member in view.members:
-            ahead_s = self._relay.clock_ahead_s(member.id)
-            for event in (*member.report.events, *_repair_events(member)) if member.report is not None else ():
-                event.time -= ahead_s
-                witnessed.append(event)
-        # A member has no name yet when it is added, or when it wins the first election.
-        names = {f"{each.id:x}": each.name for each in view.members}
-        for event in merged(witnessed):
-            subject, space, rest = event.text.partition(" ")
-            text = f"{names.get(subject, subject)}{space}{rest}"
-            yield inspect_pb2.TimelineEvent(time=event.time, kind=event.kind, text=text)
 
     def _caller(self, view: ClusterView) -> Caller:
         """How a console user connects to this member from a shell."""
@@ -204,19 +187,6 @@ def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:
     pages = Pages(Metrics(report.metrics), page if isinstance(page, dict) else {}, None)
     settings = {each.name: each.value for each in listed}
     return Report(", ".join(member.clientURLs), status, (), pages, settings, events=report.events)
-
-
-def _repair_events(member: MemberView) -> Iterator[peer_pb2.WitnessedEvent]:
-    """A repair restarts the process, so these events come from the history in the member's data directory."""
-    for each in repairs(member):
-        text = f"{member.name} repaired its corrupt {'WAL' if each.get('part') == 'wal' else 'store'}"
-        match each:
-            case {"source": history.SALVAGED}:
-                lost = each.get("lost_history_before")
-                text += " from intact records" + (f", and lost the history before revision {lost}" if lost else "")
-            case {"source": str(source), "size_bytes": int(size_bytes), "took_s": int(took_s) | float(took_s)}:
-                text += f" in {took_s:.1f} s, with a snapshot of {units.size(size_bytes)} from {source}"
-        yield peer_pb2.WitnessedEvent(time=each["time_s"], kind="repair", text=f"{text}.")
 
 
 def _finding(found: Finding) -> inspect_pb2.Finding:
