@@ -207,10 +207,10 @@ def _measured(
 def find_keys(
     store: Store, read: Callable[[], ReadTxn], text: bytes, where: Interval, limit: int, readable: Sequence[Interval]
 ) -> Steps[tuple[list[Child], bytes | None, int]]:
-    """Live keys in `where` that contain `text` in any ASCII case, where to continue (None at the end), and the number
+    """Live keys in `where` that contain `text` in any case, where to continue (None at the end), and the number
     of live keys that were searched. It may stop before it has found `limit` keys, or any."""
     found: list[Child] = []
-    text, searched, found_bytes = text.lower(), 0, 0
+    folded, searched, found_bytes = _folded(text), 0, 0
     position: bytes | None = where[0]
     for _ in range(MAX_SEARCH_STEPS):
         interval = None if position is None else next(within(readable, position, where[1]), None)
@@ -221,7 +221,7 @@ def find_keys(
             work += key_work(key)
             if is_live(record):
                 searched += 1
-                if text in key.lower():
+                if text in key or folded in _folded(key):  # folding may change a part of a character
                     child, value_work = _key(store, txn, key, record)
                     found.append(child)
                     found_bytes += len(key)
@@ -233,3 +233,11 @@ def find_keys(
                 break
         yield
     return found, position, searched
+
+
+def _folded(name: bytes) -> bytes:
+    """Without differences of case. The dotted and the dotless i count as one, since only the language pairs them."""
+    if name.isascii():
+        return name.lower()
+    text = name.decode(errors="surrogateescape").casefold()
+    return text.replace("i\u0307", "i").replace("\u0131", "i").encode(errors="surrogateescape")

@@ -116,6 +116,22 @@ def test_largest_come_from_all_children(fake_node: FakeNode, monkeypatch: pytest
     assert (found.count, found.stored_bytes // 1000, found.next) == (23, 10, b"")
 
 
+@pytest.mark.parametrize(
+    ("stored", "typed"),
+    [("Über", "über"), ("Straße", "STRASSE"), ("Москва", "МОСКВА"), ("ΟΔΟΣ", "οδος"), ("İzmir", "izmir")],  # noqa: RUF001
+)
+def test_find_ignores_case_in_every_script(fake_node: FakeNode, stored: str, typed: str) -> None:
+    keys = [b"a/" + stored.encode(), b"b/\xff" + typed.encode()]
+    fake_node.put(*keys, b"c/other")
+    for text in (stored, typed):
+        assert [each.name for each in find(fake_node, text.encode()).keys] == keys
+
+
+def test_find_takes_bytes_that_are_not_text(fake_node: FakeNode) -> None:
+    fake_node.put(b"\xc3\x9c\x01", b"\xc3\xbc\x01")
+    assert [each.name for each in find(fake_node, b"\x9c\x01").keys] == [b"\xc3\x9c\x01"]
+
+
 def test_find_continues_where_it_stopped(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_node.put(b"a/Prod/1", b"b", b"c", b"d", b"e", b"f/prod", b"gone/prod", b"prod.*")
     delete(fake_node, b"gone/prod")
