@@ -167,9 +167,10 @@ def test_late_response_does_not_replace_selected_revision(browser: Browser, clus
     browser.click(f"{second:,}")
     browser.click(f"{first:,}")
     browser.wait_for("version 1")
-    # The diff of the second revision reads two values.
+    # Each reads its own value, and then the one before it.
     wait_until("all responses have arrived", lambda: browser.driver.execute_script("return received === 3"))
-    browser.driver.execute_async_script("letGo(); setTimeout(arguments[0])")  # promises settle before any timer
+    browser.driver.execute_script("letGo()")
+    wait_until("the second has read on", lambda: browser.driver.execute_script("return received === 4"))
     assert "version 1" in browser.text
 
 
@@ -193,7 +194,7 @@ def test_encrypted_value_is_not_reported_as_unchanged(browser: Browser, cluster:
     browser.open(cluster.members[0].endpoint, url_of("encrypted"))
     browser.wait_for("version 2")
     browser.click(f"{revision:,}")
-    browser.wait_for("No visible changes.")
+    browser.wait_for("- k8s:enc:aescbc:v1:key1:one\n+ k8s:enc:aescbc:v1:key1:two")
 
 
 def test_traffic_view_shows_busiest_prefix_and_client(browser: Browser, cluster: Cluster, client: Client) -> None:
@@ -276,7 +277,7 @@ def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
         browser.fill("Password", "wrong\n")
         browser.wait_for("authentication failed")
         browser.fill("Password", "secret\n")
-        browser.wait_for("Permission denied.")
+        browser.wait_for("You may read")
         browser.go(url_of("open/"))
         browser.wait_for("1 entry")
         browser.go(url_of("closed/b"))

@@ -1,7 +1,7 @@
 // Calls the JSON gateway of the member that served this page.
 
-const STORED = "raftkv-token";
-let token = sessionStorage.getItem(STORED) ?? "";
+const STORED = "raftkv-login";
+let user = JSON.parse(sessionStorage.getItem(STORED)); // the name and the token, or null
 
 export class ApiError extends Error {
   constructor(code, message) {
@@ -15,6 +15,9 @@ export class ApiError extends Error {
   get isDenied() {
     return this.code === 7;
   }
+  get isUnavailable() {
+    return this.code === 14;
+  }
 }
 
 // The member that serves this page has not responded, or has no store to serve. `activity`: what it is doing instead.
@@ -27,10 +30,12 @@ export class Unreachable extends ApiError {
 
 // A member that does not serve yet then says why, instead of holding the request.
 export const OWN_CLIENT = { "x-raftkv-client": "console" };
+// A member without a leader then fails at once, instead of waiting for one.
+export const NEEDS_LEADER = { "grpc-metadata-hasleader": "true" };
 
-export async function call(path, body, signal) {
-  const headers = { ...OWN_CLIENT, "content-type": "application/json" };
-  if (token) headers.authorization = token;
+export async function call(path, body, signal, metadata) {
+  const headers = { ...OWN_CLIENT, ...metadata, "content-type": "application/json" };
+  if (user && path !== "auth/authenticate") headers.authorization = user.token;
   let response, text;
   try {
     response = await fetch(`v3/${path}`, { method: "POST", headers, body: JSON.stringify(body ?? {}), signal });
@@ -56,17 +61,17 @@ export async function call(path, body, signal) {
 }
 
 export async function login(name, password) {
-  token = "";
-  token = (await call("auth/authenticate", { name, password })).token;
-  sessionStorage.setItem(STORED, token);
+  const { token } = await call("auth/authenticate", { name, password }, undefined, NEEDS_LEADER);
+  user = { name, token };
+  sessionStorage.setItem(STORED, JSON.stringify(user));
 }
 
 export function logout() {
-  token = "";
+  user = null;
   sessionStorage.removeItem(STORED);
 }
 
-export const isLoggedIn = () => token !== "";
+export const userName = () => user?.name;
 export const settings = async () => (await fetch("console/settings.json")).json();
 
 // The gateway encodes bytes as base64.

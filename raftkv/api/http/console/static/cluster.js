@@ -7,7 +7,7 @@ const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 10_000; // a hung member keeps its connections open
 
 // `others`: the names and URLs of the other members' consoles. `respondedAt`: when this member last responded.
-export const state = { response: null, error: null, others: [], respondedAt: 0 };
+export const state = { response: null, error: null, others: [], hasLeader: true, respondedAt: 0 };
 const listeners = new Set();
 let timer = 0;
 let latestRequest = 0;
@@ -15,11 +15,12 @@ let latestRequest = 0;
 export const metric = (member, name) => member.figures?.find((each) => each.name === name)?.value ?? 0;
 export const nameOf = (member) => member.name || hex(member.ID);
 
-// /raftkv/member needs no login, whereas only root may inspect the cluster. After a failure the last list is kept.
-async function findOthers() {
+// /raftkv/member needs no login, whereas only root may inspect the cluster. After a failure its last response holds.
+async function readMemberPage() {
   try {
     const response = await fetch("raftkv/member", { headers: OWN_CLIENT, signal: AbortSignal.timeout(TIMEOUT_MS) });
-    const { id, members, peers } = await response.json();
+    const { id, leader, members, peers } = await response.json();
+    state.hasLeader = leader !== null;
     const isHttp = (url) => /^https?:\/\//.test(url); // members choose their own URLs
     state.others = members.filter((each) => each.id !== id).map((each) => ({
       name: each.name || each.id,
@@ -32,15 +33,10 @@ async function findOthers() {
 async function poll() {
   const number = ++latestRequest;
   if (!document.hidden) {
-    try {
-      const [response] = await Promise.all([call("inspect/cluster", {}, AbortSignal.timeout(TIMEOUT_MS)), findOthers()]);
-      if (number !== latestRequest) return; // refresh() has sent a newer request
-      state.response = response;
-      state.error = null;
-    } catch (failure) {
-      if (number !== latestRequest) return;
-      state.error = failure;
-    }
+    const [{ value, reason }] = await Promise.allSettled([call("inspect/cluster", {}, AbortSignal.timeout(TIMEOUT_MS)), readMemberPage()]);
+    if (number !== latestRequest) return; // refresh() has sent a newer request
+    state.response = value ?? state.response;
+    state.error = reason ?? null;
     if (!(state.error instanceof Unreachable)) state.respondedAt = Date.now() / 1000;
     for (const listener of listeners) listener();
   }

@@ -1,15 +1,15 @@
 // Search results: the key with exactly this name, the keys that start with the text, and those that contain it.
 
-import { call, decode, encode } from "./api.js";
+import { decode, encode } from "./api.js";
 import { h, show, table } from "./dom.js";
-import { keyLink, listing } from "./keys.js";
+import { listing } from "./keys.js";
+import { keep, kept, keyLink } from "./place.js";
+import { read } from "./quorum.js";
 import { afterPrefix, counted, size, textOf, visible, integer } from "./text.js";
 
 const PREFIX_PAGE = 50;
 const MATCHES_PAGE = 100;
 const NO_PREFIX = "No key starts with this text.";
-
-export const findLink = (bytes) => `#/find/${encodeURIComponent(encode(bytes))}`;
 
 export function find(root, fail, text) {
   const controller = new AbortController();
@@ -23,11 +23,11 @@ export function find(root, fail, text) {
     exact,
     h("h2", null, "Starting with it"), starting,
     h("h2", null, "Containing it"), containing(text, signal, fail));
-  call("inspect/changes", { key: encode(text), limit: 1 }, signal).then(({ changes }) => {
+  read("inspect/changes", { key: encode(text), limit: 1 }, signal).then(({ changes }) => {
     if (!changes) return;
     const link = h("a", { href: keyLink(text), class: "button" }, changes[0].is_delete ? "Open the history of this deleted key" : "Open this key");
     show(exact, h("p", null, link));
-    if (document.activeElement === root) link.focus(); // so that a second Enter opens it
+    if (document.activeElement === root) link.focus({ preventScroll: true }); // so that a second Enter opens it
   }, () => {}); // the two lists report errors
   return () => controller.abort();
 }
@@ -40,14 +40,13 @@ function containing(text, signal, fail) {
   let searched = 0;
   const [list, status] = [h("div"), h("p", { class: "quiet", role: "status" }, "Searching …")];
 
-  const search = async () => {
+  const search = async (wanted) => {
     more.hidden = true;
-    const wanted = found.length + MATCHES_PAGE;
     try {
       while (ranges.length && found.length < wanted) {
         const [range] = ranges;
         const request = { text: encode(text), start: encode(range.start), end: encode(range.end), limit: wanted - found.length };
-        const response = await call("inspect/find", request, signal);
+        const response = await read("inspect/find", request, signal);
         searched += Number(response.searched ?? 0);
         range.start = decode(response.next);
         if (!range.start) ranges.shift();
@@ -61,19 +60,19 @@ function containing(text, signal, fail) {
       const all = found.length ? `Found in ${counted(found.length, "key")}.` : "No other key contains this text.";
       show(status, ranges.length ? `The first ${integer(found.length)} keys.` : all);
       more.hidden = !ranges.length;
+      keep({ matches: wanted });
     } catch (failure) {
       if (!signal.aborted) fail(failure);
     }
   };
-  const more = h("button", { type: "button", hidden: true, onclick: search }, "Find more");
-  search();
+  const more = h("button", { type: "button", hidden: true, onclick: () => search(found.length + MATCHES_PAGE) }, "Find more");
+  search(kept().matches ?? MATCHES_PAGE);
   return h("section", null, status, list, more);
 }
 
-// The name with the first match highlighted. Like the member, it ignores the case of ASCII letters only.
+// The name with the first match highlighted.
 function marked(name, text) {
-  const lower = (bytes) => bytes.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
-  const at = lower(name).indexOf(lower(text));
-  if (at < 0 || textOf(text) === null) return visible(name);
-  return [visible(name.slice(0, at)), h("mark", null, visible(name.slice(at, at + text.length))), visible(name.slice(at + text.length))];
+  const shown = visible(name);
+  const match = textOf(text) && new RegExp(textOf(text).replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "iu").exec(shown);
+  return match ? [shown.slice(0, match.index), h("mark", null, match[0]), shown.slice(match.index + match[0].length)] : shown;
 }

@@ -2,14 +2,14 @@
 
 import { call, decode, encode } from "./api.js";
 import { bar, h, show, table } from "./dom.js";
+import { editor } from "./editor.js";
+import { followParameters, keep, kept, keyLink, linkWith, parameter, prefixLink } from "./place.js";
+import { read } from "./quorum.js";
 import { afterPrefix, size, visible, integer } from "./text.js";
 
 const PAGE = 500;
 // Measuring a page reads all keys in its folders. Up to this many keys it starts automatically.
 const MAX_AUTO_MEASURE_KEYS = 200_000;
-
-export const prefixLink = (bytes) => `#/keys/${encodeURIComponent(encode(bytes))}`;
-export const keyLink = (bytes) => `#/key/${encodeURIComponent(encode(bytes))}`;
 
 // Breadcrumbs: a link for each path segment.
 export function breadcrumbs(bytes) {
@@ -25,31 +25,35 @@ export function breadcrumbs(bytes) {
 
 export function keys(root, fail, prefix, settings) {
   const controller = new AbortController();
-  show(root,
-    breadcrumbs(prefix),
-    h("h1", null, prefix ? visible(prefix) : "Keys"),
-    listing(prefix, controller.signal, fail, {
+  const title = h("h1", null, prefix ? visible(prefix) : "Keys");
+  const onFailure = (failure) => (failure.isDenied && !prefix
+    ? show(root, title, h("p", null, "None of your roles lets you read a key. Root can grant one: raftkv user grant-role."))
+    : fail(failure));
+  show(root, breadcrumbs(prefix), title, settings.may_write && editor(prefix, true),
+    listing(prefix, controller.signal, onFailure, {
       page: PAGE,
       label: (name) => visible(name.slice(prefix.lastIndexOf("/") + 1) || name),
       empty: "There are no keys here.",
-      tool: settings.may_write && h("a", { class: "button", href: keyLink(`${prefix}new`) }, "New key"),
     }));
   return () => controller.abort();
 }
 
 // The keys and folders directly below a prefix, by name or by size.
-export function listing(prefix, signal, fail, { page, label, empty, tool }) {
+export function listing(prefix, signal, fail, { page, label, empty }) {
   const found = [];
   const measured = new Map();
   const unmeasured = []; // the starts of pages
-  let next = "";
+  let next = null; // where the list by name continues; empty at its end
   let largest = null;
-  let isBySize = false;
   let running = 0;
   let note = null;
 
   const [list, status] = [h("div"), h("span", { class: "quiet", role: "status" })];
-  const children = (options) => call("inspect/children", { prefix: encode(prefix), limit: page, ...options }, signal);
+  const children = async (options) => {
+    const response = await read("inspect/children", { prefix: encode(prefix), limit: page, ...options }, signal);
+    note = readableNote(response);
+    return response;
+  };
   // Runs a request of `button`, and shows `text` meanwhile.
   const run = async (button, text, work) => {
     button.disabled = true;
@@ -67,32 +71,39 @@ export function listing(prefix, signal, fail, { page, label, empty, tool }) {
   const measurePage = async (start) => {
     for (const child of (await children({ start: encode(start), measure: true })).children ?? []) measured.set(child.name, child);
   };
-  const load = () => run(more, "Loading …", async () => {
-    const start = next;
+  const loadPage = async () => {
+    const start = next ?? "";
     const response = await children({ start: encode(start) });
     const added = response.children ?? [];
     found.push(...added);
     next = decode(response.next);
-    note = readableNote(response);
     if (added.reduce((sum, child) => sum + Number(child.keys), 0) > MAX_AUTO_MEASURE_KEYS) unmeasured.push(start);
     else if (added.length) run(measure, "Measuring …", () => measurePage(start));
+  };
+  // After Back, it loads as many pages as were open.
+  const load = (entries) => run(more, "Loading …", async () => {
+    do await loadPage(); while (next && found.length < entries);
+    keep({ entries: found.length });
   });
-  const reorder = () => run(order, "Measuring …", async () => {
-    if (!isBySize) largest = await children({ largest_first: true });
-    isBySize = !isBySize;
-  });
+  const isBySize = () => parameter("order") === "size";
+  const begin = () => {
+    if (isBySize()) run(order, "Measuring …", async () => { largest = await children({ largest_first: true }); });
+    else if (next !== null) draw();
+    else if (!more.disabled) load(kept().entries ?? 0);
+  };
   const measureRest = () => run(measure, "Measuring …", async () => {
     while (unmeasured.length) await measurePage(unmeasured.shift());
   });
-  const more = h("button", { type: "button", hidden: true, onclick: load }, "Show more");
-  const order = h("button", { type: "button", hidden: true, onclick: reorder });
+  const more = h("button", { type: "button", hidden: true, onclick: () => load(0) }, "Show more");
+  const order = h("button", { type: "button", hidden: true, onclick: () => { location.hash = linkWith({ order: !isBySize() && "size" }); } });
   const measure = h("button", { type: "button", hidden: true, onclick: measureRest, title: "Reads all keys in these folders" }, "Measure sizes");
 
   const draw = () => {
-    const shown = isBySize ? largest.children ?? [] : found.map((child) => measured.get(child.name) ?? child);
+    if (isBySize() ? !largest : next === null) return; // this order is still loading
+    const shown = isBySize() ? largest.children ?? [] : found.map((child) => measured.get(child.name) ?? child);
     const count = shown.length === 1 ? "1 entry" : `${integer(shown.length)} entries`;
     let caption = next ? `The first ${count}` : count;
-    if (isBySize) {
+    if (isBySize()) {
       const all = Number(largest.count) > shown.length ? `The largest ${integer(shown.length)} of ${integer(largest.count)} entries` : count;
       caption = `${all}, ${size(largest.stored_bytes)} in total`;
     }
@@ -102,13 +113,14 @@ export function listing(prefix, signal, fail, { page, label, empty, tool }) {
       : table(caption,
         [{ title: "Name" }, { title: "Keys", number: true }, { title: "Size", number: true }, { title: "With old revisions", number: true }],
         shown.map((child) => row(child, label, most))));
-    show(order, isBySize ? "By name" : "Largest first");
-    order.hidden = !found.length;
-    more.hidden = isBySize || !next;
-    measure.hidden = isBySize || !unmeasured.length;
+    show(order, isBySize() ? "By name" : "Largest first");
+    order.hidden = !shown.length && !isBySize();
+    more.hidden = isBySize() || !next;
+    measure.hidden = isBySize() || !unmeasured.length;
   };
-  load();
-  return h("section", null, h("p", { class: "tools" }, order, measure, tool, status), list, more);
+  followParameters(begin, signal);
+  begin();
+  return h("section", null, h("p", { class: "tools" }, order, measure, status), list, more);
 }
 
 function row(child, label, most) {

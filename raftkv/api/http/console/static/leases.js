@@ -2,28 +2,30 @@
 
 import { call, decode } from "./api.js";
 import { h, show, table } from "./dom.js";
-import { keyLink } from "./keys.js";
+import { keyLink } from "./place.js";
+import { data, read } from "./quorum.js";
 import { counted, duration, hex, visible, integer } from "./text.js";
 
 const SHOWN = 100;
 const MAX_KEYS = 5;
 
 export function leases(root, fail) {
-  let isClosed = false;
+  const controller = new AbortController();
+  const { signal } = controller;
   const result = h("div", null, h("p", { class: "quiet" }, "Loading …"));
   const load = async () => {
     try {
-      const all = (await call("lease/leases")).leases ?? [];
-      const responses = await Promise.all(all.slice(0, SHOWN).map((lease) => call("lease/timetolive", { ID: lease.ID, keys: true })));
-      if (isClosed) return;
-      const found = responses.filter((lease) => Number(lease.TTL ?? 0) > 0).sort((a, b) => Number(a.TTL) - Number(b.TTL));
-      show(result, found.length === 0
+      const all = (await read("lease/leases", {}, signal)).leases ?? [];
+      const rows = data.state === "outdated" // only the leader knows the details
+        ? all.slice(0, SHOWN).map((lease) => [h("code", null, hex(lease.ID)), "unknown", "unknown", "unknown"])
+        : await details(all.slice(0, SHOWN), signal);
+      show(result, rows.length === 0
         ? h("p", null, "There are no leases.")
         : table(`${counted(all.length, "lease")}${all.length > SHOWN ? `, of which ${SHOWN} are shown` : ""}`,
           [{ title: "Lease" }, { title: "Expires in", number: true }, { title: "Granted TTL", number: true }, { title: "Keys" }],
-          found.map((lease) => [h("code", null, hex(lease.ID)), duration(lease.TTL), duration(lease.grantedTTL), links(lease.keys ?? [])])));
+          rows));
     } catch (failure) {
-      if (!isClosed) fail(failure);
+      if (!signal.aborted) fail(failure);
     }
   };
   show(root,
@@ -32,7 +34,14 @@ export function leases(root, fail) {
     h("p", { class: "tools" }, h("button", { type: "button", onclick: load }, "Refresh")),
     result);
   load();
-  return () => { isClosed = true; };
+  return () => controller.abort();
+}
+
+// The rows of those that have not expired, the next to expire first.
+async function details(all, signal) {
+  const responses = await Promise.all(all.map((lease) => call("lease/timetolive", { ID: lease.ID, keys: true }, signal)));
+  return responses.filter((lease) => Number(lease.TTL ?? 0) >= 0).sort((a, b) => Number(a.TTL ?? 0) - Number(b.TTL ?? 0))
+    .map((lease) => [h("code", null, hex(lease.ID)), duration(lease.TTL ?? 0), duration(lease.grantedTTL), links(lease.keys ?? [])]);
 }
 
 function links(keys) {

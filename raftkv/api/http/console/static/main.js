@@ -1,147 +1,176 @@
 // Routes the URL to a view, and prompts for a login when one is needed.
 
-import { decode, isLoggedIn, login, logout, ApiError, Unreachable, settings as readSettings } from "./api.js";
+import { decode, logout, userName, ApiError, Unreachable, settings as readSettings } from "./api.js";
 import { follow, refresh, state } from "./cluster.js";
 import { h, show } from "./dom.js";
-import { find, findLink } from "./find.js";
-import { keys, prefixLink, readableKeys } from "./keys.js";
+import { find } from "./find.js";
+import { keys, readableKeys } from "./keys.js";
 import { leases } from "./leases.js";
+import { drawUser, loginForm } from "./login.js";
 import { drawOutage } from "./outage.js";
 import { overview } from "./overview.js";
-import { bytesOf } from "./text.js";
+import { enter, findLink, keepPosition, kept, path, prefixLink, scrollTo } from "./place.js";
+import { confirmedRevision, data, setData } from "./quorum.js";
+import { bytesOf, textOf } from "./text.js";
 import { traffic } from "./traffic.js";
 import { value } from "./value.js";
 import { watchers } from "./watchers.js";
 
 const VIEWS = [
-  ["Overview", "#/", /^#?\/?$/, overview],
-  ["Keys", "#/keys/", /^#\/(?:keys?|find)\/(.*)$/, null],
-  ["Traffic", "#/traffic", /^#\/traffic$/, traffic],
-  ["Watchers", "#/watchers", /^#\/watchers$/, watchers],
-  ["Leases", "#/leases", /^#\/leases$/, leases],
+  { title: "Overview", link: "#/", pattern: /^#?\/?$/, draw: overview, needsRoot: true },
+  { title: "Keys", link: "#/keys/", pattern: /^#\/(keys?|find)\/(.*)$/, draw: keyView },
+  { title: "Traffic", link: "#/traffic", pattern: /^#\/traffic$/, draw: traffic, needsRoot: true },
+  { title: "Watchers", link: "#/watchers", pattern: /^#\/watchers$/, draw: watchers, needsRoot: true },
+  { title: "Leases", link: "#/leases", pattern: /^#\/leases$/, draw: leases },
 ];
+const [OVERVIEW, KEYS] = VIEWS;
 const VERDICTS = { healthy: "healthy", attention: "needs attention", down: "not accepting writes" };
 
 const main = document.getElementById("main");
 const nav = document.getElementById("nav");
 const health = document.getElementById("health");
-const footer = document.getElementById("footer");
+const search = document.getElementById("find-text");
 let settings = {};
 let leave = () => {};
+let routed = null; // the path of the running view
 let isInterrupted = false; // the view has stopped because the member did not respond
 
-function route() {
-  isInterrupted = false;
-  drawOutage(state.error instanceof Unreachable);
-  leave();
-  leave = () => {};
-  const hash = location.hash;
-  const at = Math.max(0, VIEWS.findIndex(([, , pattern]) => pattern.test(hash)));
-  const [title, , pattern, view] = VIEWS[at];
-  show(nav, VIEWS.map(([name, link], index) => h("a", { href: link, "aria-current": index === at && "page" }, name)));
-  document.title = `${title} · raftkv`;
-  show(main);
-  if (view) {
-    leave = view(main, fail, settings);
-    return;
-  }
-  let name;
+const currentView = () => VIEWS.find(({ pattern }) => pattern.test(path())) ?? OVERVIEW;
+const offeredViews = () => VIEWS.filter(({ needsRoot }) => !(needsRoot && state.error?.isDenied));
+
+// The kind of view and the bytes that the URL names. They are null if it is damaged.
+function named() {
+  const [, kind, name] = KEYS.pattern.exec(path()) ?? [];
   try {
-    name = decode(decodeURIComponent(pattern.exec(hash)[1]));
+    return [kind, decode(decodeURIComponent(name ?? ""))];
   } catch {
-    fail(new ApiError(3, "This URL does not name a valid key."));
-    return;
+    return [kind, null];
   }
-  leave = (hash.startsWith("#/key/") ? value : hash.startsWith("#/find/") && name ? find : keys)(main, fail, name, settings);
+}
+
+function keyView(root, onFailure) {
+  const [kind, name] = named();
+  if (name !== null) return (kind === "key" ? value : kind === "find" && name ? find : keys)(root, onFailure, name, settings);
+  onFailure(new ApiError(3, "This URL does not name a valid key."));
+  return () => {};
+}
+
+function stop() {
+  leave();
+  [leave, routed] = [() => {}, null];
+}
+
+function route() {
+  stop();
+  [routed, isInterrupted] = [path(), false];
+  setData("none");
+  drawHeader();
+  document.title = `${currentView().title} · raftkv`;
+  show(main);
+  leave = currentView().draw(main, fail);
+}
+
+// Draws the view again, at the same position.
+function reload() {
+  keepPosition();
+  scrollTo(kept());
+  route();
+}
+
+function onNavigated() {
+  enter();
+  const [kind, name] = named();
+  search.value = (kind === "find" && textOf(name ?? "")) || "";
+  if (path() === routed) return;
+  route();
+  main.focus({ preventScroll: true });
 }
 
 // Replaces the view when a call fails, unless the member is unreachable: then its last view is better than none.
 function fail(failure) {
-  leave();
-  leave = () => {};
+  stop();
   if (failure instanceof Unreachable) {
     isInterrupted = true;
     drawOutage(true);
-  } else if (failure.needsLogin) {
-    show(main, loginForm(isLoggedIn() ? "Your session has expired." : "This cluster requires you to log in."));
-    main.querySelector("input").focus();
+    return;
+  }
+  scrollTo({});
+  if (failure.needsLogin) {
+    const why = userName() ? "Your session has expired." : "This cluster requires you to log in.";
+    logout();
+    drawUser();
+    askForLogin(why);
+  } else if (failure.isDenied && currentView() === OVERVIEW) {
+    location.replace(KEYS.link);
   } else {
-    const text = failure.isDenied ? "Permission denied. Log in as root, or open a prefix that you can read." : failure.message;
-    show(main, h("section", { class: "verdict attention", role: "alert" }, h("h1", null, text),
+    const advice = currentView().needsRoot ? "Only root may open this view." : "Log in as root, or open a prefix that you can read.";
+    show(main, h("section", { class: "verdict attention", role: "alert" },
+      h("h1", null, failure.isDenied ? `Permission denied. ${advice}` : failure.message),
       failure.isDenied && readableKeys(),
       h("p", { class: "tools" },
         h("button", { type: "button", onclick: () => { refresh(); route(); } }, "Try again"),
-        failure.isDenied && h("button", { type: "button", onclick: () => show(main, loginForm("Log in as another user.")) }, "Log in"))));
+        failure.isDenied && h("button", { type: "button", onclick: () => askForLogin("Log in as another user.") }, "Log in"))));
   }
 }
 
-function loginForm(why) {
-  const [name, password] = [
-    h("input", { autocomplete: "username", required: true, autocapitalize: "off" }),
-    h("input", { type: "password", autocomplete: "current-password", required: true }),
-  ];
-  const message = h("p", { role: "alert" });
-  const submit = async (event) => {
-    event.preventDefault();
-    try {
-      await login(name.value, password.value);
-      refresh();
-      route();
-      drawFooter();
-    } catch (failure) {
-      show(message, failure.message);
-      if (failure instanceof Unreachable) drawOutage(true); // not fail(), which would later discard what the user has typed
-    }
-  };
-  return h("form", { class: "card login", onsubmit: submit },
-    h("h1", null, why), h("label", null, "User", name), h("label", null, "Password", password), h("button", null, "Log in"), message);
+function askForLogin(why) {
+  setData("none");
+  show(main, loginForm(why, () => { drawUser(); refresh(); route(); }));
+  main.querySelector("input").focus();
 }
 
-function drawFooter() {
-  show(footer,
-    "Shortcuts: 1 to 5 switch views, / focuses the search. ",
-    settings.may_write ? "Editing is enabled. " : "This console is read-only. ",
-    isLoggedIn() ? h("button", { type: "button", class: "link", onclick: () => { logout(); location.reload(); } }, "Log out") : "");
-}
-
-function followOutage() {
+// After each poll: marks the view while the member is in trouble, and loads it again afterwards.
+async function followMember() {
   const isOut = state.error instanceof Unreachable;
-  if (isInterrupted && !isOut) route();
-  else drawOutage(isOut);
+  if (isInterrupted && !isOut) return reload();
+  if (routed !== null && state.error?.needsLogin) return fail(state.error); // before a save would fail
+  if (data.state === "confirmed" && !state.hasLeader) setData("outdated");
+  drawOutage(isOut);
+  const isTyping = () => main.contains(document.activeElement) && document.activeElement.matches("textarea, input.key");
+  const isDue = () => data.state === "outdated" && !isOut && !isTyping();
+  if (isDue() && await confirmedRevision() !== null && isDue()) reload();
 }
 
-function drawHealth() {
+function drawHeader() {
   const verdict = state.error ? null : state.response?.verdict;
   health.hidden = !verdict;
   health.className = verdict ?? "";
   health.textContent = state.response?.may_have_quorum_elsewhere ? "no quorum here" : VERDICTS[verdict] ?? "";
+  VIEWS.forEach((view, at) => {
+    nav.children[at].hidden = !offeredViews().includes(view);
+    nav.children[at].ariaCurrent = view === currentView() ? "page" : null;
+  });
 }
 
 document.getElementById("find").addEventListener("submit", (event) => {
   event.preventDefault();
-  const name = bytesOf(document.getElementById("find-text").value);
-  location.hash = name ? findLink(name) : prefixLink("");
+  location.hash = search.value ? findLink(bytesOf(search.value)) : prefixLink("");
 });
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || /^(INPUT|TEXTAREA|SELECT)$/.test(event.target.tagName)) return;
-  const view = VIEWS[Number(event.key) - 1];
-  if (view) location.hash = view[1];
+  const view = offeredViews()[Number(event.key) - 1];
+  if (view) location.hash = view.link;
   if (event.key === "/") {
     event.preventDefault();
-    document.getElementById("find-text").focus();
+    search.select();
+    search.focus();
   }
 });
 // The skip link's fragment is not a view, so it must not reach the router.
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
-window.addEventListener("hashchange", () => { route(); main.focus(); });
 
 settings = await readSettings();
 if (settings.has_gateway) {
-  follow(drawHealth);
-  follow(followOutage);
+  show(nav, VIEWS.map(({ title, link }) => h("a", { href: link }, title)));
+  data.onChange = () => drawOutage(isInterrupted || state.error instanceof Unreachable);
+  window.addEventListener("hashchange", onNavigated);
+  follow(drawHeader);
+  follow(followMember);
   refresh();
-  route();
-  drawFooter();
+  drawUser();
+  onNavigated();
+  show(document.getElementById("footer"),
+    "Shortcuts: digits switch views, / focuses the search. ", settings.may_write ? "Editing is enabled." : "This console is read-only.");
 } else {
   show(main, h("p", null, "The console needs the JSON gateway, and this member has --enable-grpc-gateway=false."));
 }

@@ -2,7 +2,8 @@
 
 // The characters of raftkv/display/escape.py; a test compares them. Line feeds and tabs are allowed.
 const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]/gu;
-const escaped = (character) => {
+const SPACES = /^ | $| (?= )|(?<= ) |[^\S ]|[\xad\u180e\u200b\u2060]/gu;
+export const escaped = (character) => {
   const code = character.charCodeAt(0);
   return code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`;
 };
@@ -21,8 +22,11 @@ export function textOf(bytes) {
 // Escapes control characters and bidirectional overrides.
 export const inert = (text) => text.replace(CONTROLS, escaped);
 
-// Bytes as one line of printable text. Invalid UTF-8 is escaped too.
-export const visible = (bytes) => inert(textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped)).replace(/[\t\n]/g, escaped);
+// A name as one line of printable text. Invalid UTF-8 is escaped too, and so is any space that one could overlook.
+export const visible = (bytes) => inert(textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped)).replace(SPACES, escaped);
+
+// Bytes as lines of ASCII. Different bytes never give the same text.
+export const literal = (bytes) => bytes.replaceAll("\\", "\\\\").replace(/[^\n -~]/g, escaped);
 
 export const integer = (number) => Math.round(Number(number ?? 0)).toLocaleString("en");
 

@@ -3,10 +3,11 @@
 import { call, decode } from "./api.js";
 import { nameOf, state } from "./cluster.js";
 import { bar, h, show, table } from "./dom.js";
-import { prefixLink } from "./keys.js";
+import { followParameters, linkWith, parameter, prefixLink } from "./place.js";
 import { rate, size, visible } from "./text.js";
 
 const SECONDS = 2;
+const DEPTHS = ["1", "2", "3", "4", "5"];
 const SHOWN = 20;
 // If there are more than SHOWN prefixes, those with a smaller share are counted in their parents, as in prefix_tree.py.
 const MIN_SHARE = 1 / (4 * SHOWN);
@@ -87,10 +88,11 @@ function rateTable(caption, title, rows, fields) {
 
 export function traffic(root, fail) {
   const controller = new AbortController();
-  let depth = 2;
+  const depth = () => DEPTHS.find((each) => each === parameter("depth")) ?? "2";
   const result = h("div", { class: "traffic" }, h("p", { class: "quiet" }, "Counting …"));
-  const choice = h("select", { onchange: (event) => { depth = Number(event.target.value); } },
-    [1, 2, 3, 4, 5].map((each) => h("option", { value: each, selected: each === depth }, each)));
+  const choice = h("select", { onchange: () => { location.hash = linkWith({ depth: choice.value }); } },
+    DEPTHS.map((each) => h("option", { selected: each === depth() }, each)));
+  followParameters(() => { choice.value = depth(); }, controller.signal);
   show(root,
     h("h1", null, "Traffic"),
     h("p", { class: "quiet" }, "Requests and watch events on all members. They are counted only while this page is open."),
@@ -103,7 +105,7 @@ export function traffic(root, fail) {
         const { members } = state.response ?? await call("inspect/cluster", {}, controller.signal);
         const asked = members.filter((member) => !member.error);
         const responses = await Promise.allSettled(asked.map((member) =>
-          call("inspect/requests", { seconds: SECONDS, depth, member_id: member.ID }, controller.signal)));
+          call("inspect/requests", { seconds: SECONDS, depth: Number(depth()), member_id: member.ID }, controller.signal)));
         if (controller.signal.aborted) return;
         const found = responses.filter((each) => each.status === "fulfilled").map((each) => each.value);
         if (!found.length) return fail(responses[0].reason);

@@ -3,108 +3,163 @@
 import { call, decode, encode } from "./api.js";
 import { diff } from "./diff.js";
 import { h, show, table } from "./dom.js";
+import { editor } from "./editor.js";
 import { copy, download } from "./export.js";
-import { coloured, highlighted, indented, isJson, jsonError, looksLikeJson } from "./json.js";
+import { highlighted } from "./json.js";
 import { breadcrumbs } from "./keys.js";
-import { bytesOf, hex, inert, timestamp, size, textOf, visible, integer } from "./text.js";
+import { followParameters, keyLink, linkWith, parameter } from "./place.js";
+import { read } from "./quorum.js";
+import { escaped, hex, inert, literal, timestamp, size, textOf, visible, integer } from "./text.js";
 
-// The editor highlights the whole text again at every keystroke.
-const MAX_HIGHLIGHTED_EDIT = 20_000;
+const INVALID_ARGUMENT = 3;
+const OUT_OF_RANGE = 11; // the revision is compacted, or in the future
+const ESCAPES = "Bytes that are not printable text are shown as \\xNN, and backslashes are doubled.";
+
+const note = (text) => h("p", { class: "quiet" }, text);
+const block = (content, kind = "") => h("pre", { class: `value ${kind}`, tabindex: "0" }, content);
 
 export function value(root, fail, key, settings) {
-  let isClosed = false;
+  const controller = new AbortController();
+  const { signal } = controller;
   let showsSecrets = false;
-  let revision = 0;
   let latestRequest = 0;
-  let changes = [];
-  let authors = new Map();
-  const [shown, history, edit] = [h("div"), h("div"), h("div")];
+  let [changes, hasMore, authors] = [[], false, new Map()];
+  const [shown, history] = [h("div"), h("div")];
 
-  const read = (at) => call("inspect/value", { key: encode(key), revision: String(at), show_secrets: showsSecrets });
+  const textAt = (revision) => read("inspect/value", { key: encode(key), revision, show_secrets: showsSecrets }, signal);
+  const bytesOf = async ({ kv }) => decode((await call("inspect/value", { key: encode(key), revision: kv.mod_revision, raw: true }, signal)).kv.value);
 
-  const showValue = async () => {
-    const number = ++latestRequest;
+  // The value that this revision has replaced, if there is one and it is not compacted.
+  const replacedBy = async (revision, now) => {
+    if (!(Number(revision) > 1) || (now.kv && now.kv.mod_revision !== revision)) return null;
     try {
-      const at = changes.findIndex((change) => Number(change.revision) === revision);
-      const previous = at >= 0 && changes[at + 1];
-      const [now, before] = await Promise.all([read(revision), previous && revision ? read(previous.revision) : null]);
-      if (isClosed || number !== latestRequest) return; // another revision was chosen meanwhile
-      const isDeleted = !now.kv;
-      show(shown,
-        h("h2", null, revision ? `Revision ${integer(revision)}` : "Value"),
-        isDeleted ? h("p", null, revision ? "The key was deleted here." : "This key does not exist.") : [facts(now), exportTools(key, now, key.includes("/secrets/") && !showsSecrets)],
-        before && revision ? difference(before.text ?? "", now.text ?? "") : !isDeleted && h("pre", { class: "value", tabindex: "0" }, highlighted(now.text ?? "")),
-        now.is_cut && h("p", { class: "quiet" }, "The value is truncated. Copy and Download give all of it."),
-        key.includes("/secrets/") && h("label", null, h("input", {
-          type: "checkbox",
-          checked: showsSecrets,
-          onchange: (event) => { showsSecrets = event.target.checked; showValue(); },
-        }), " Show the values of Secrets"));
+      const before = await textAt(String(BigInt(revision) - 1n));
+      return before.kv ? before : null;
     } catch (failure) {
-      if (!isClosed && number === latestRequest) fail(failure);
+      if (failure.code !== OUT_OF_RANGE) throw failure;
+      return null;
     }
   };
 
+  const changed = async (before, now, isMasked) => {
+    const cut = (before.is_cut || now.is_cut) && note("The value is truncated, so there may be further changes.");
+    if ((before.text ?? "") !== (now.text ?? "")) return [difference(before.text ?? "", now.text ?? ""), cut];
+    if (!now.kv) return null;
+    // Formatting hides white space, and what Kubernetes has encrypted.
+    const [old, fresh] = await Promise.all([bytesOf(before), bytesOf(now)]);
+    if (old === fresh) return h("p", null, "The same value was written again.");
+    if (isMasked) return h("p", null, "The stored bytes differ. Show the values of Secrets to compare them.");
+    return [note(`Only the raw values differ. ${ESCAPES}`), difference(literal(old), literal(fresh))];
+  };
+
+  const revisionAt = async (revision) => {
+    const now = await textAt(revision ?? "0");
+    const before = await replacedBy(revision, now);
+    const isSecret = now.is_secret || before?.is_secret;
+    const isMasked = isSecret && !showsSecrets;
+    // The first is the default.
+    const forms = [
+      before && ["diff", "Diff", () => changed(before, now, isMasked)],
+      now.kv && ["whole", before ? "Whole value" : "Formatted", () =>
+        [block(highlighted(now.text ?? "")), now.is_cut && note("The value is truncated. Raw, Copy and Download give all of it.")]],
+      now.kv && ["raw", "Raw", async () => (isMasked ? h("p", null, "Show the values of Secrets first.") : raw(await bytesOf(now)))],
+    ].filter(Boolean);
+    const chosen = forms.find(([name]) => name === parameter("as")) ?? forms[0];
+    const tab = (form, at) => h("a", { href: linkWith({ revision, as: at && form[0] }), class: "button", "aria-current": form === chosen && "true" }, form[1]);
+    const reveal = (event) => { showsSecrets = event.target.checked; showValue(); };
+    return [
+      now.kv ? facts(now) : h("p", null, before ? "The key was deleted here." : `This key ${revision ? "did not exist then" : "does not exist"}.`),
+      h("p", { class: "tools" }, now.kv && [forms.map(tab), exportTools(key, now, () => bytesOf(now), isMasked)],
+        isSecret && h("label", null, h("input", { type: "checkbox", checked: showsSecrets, onchange: reveal }), " Show the values of Secrets")),
+      await chosen?.[2](),
+    ];
+  };
+
+  const showValue = async () => {
+    const [number, revision] = [++latestRequest, parameter("revision")];
+    let content;
+    try {
+      content = await revisionAt(revision);
+    } catch (failure) {
+      if (signal.aborted || number !== latestRequest) return;
+      if (!revision || ![INVALID_ARGUMENT, OUT_OF_RANGE].includes(failure.code)) return fail(failure);
+      content = h("p", { role: "alert" }, `This revision cannot be shown: ${failure.message}`);
+    }
+    if (number !== latestRequest) return; // another revision was chosen meanwhile
+    show(shown,
+      h("div", { class: "heading" }, h("h2", null, revision ? `Revision ${Number(revision) ? integer(revision) : revision}` : "Value"),
+        revision && h("a", { href: keyLink(key) }, "Show the current value")),
+      content);
+  };
+
   const who = (change) => authors.get(change.revision) ?? change.manager ?? "";
-  const drawHistory = (hasMore) => show(history,
+  const drawHistory = () => show(history,
     h("h2", null, "History"),
     changes.length === 0
-      ? h("p", { class: "quiet" }, "No revisions of this key are stored.")
+      ? note("No revisions of this key are stored.")
       : table(`Newest first. Select a revision to see its diff.${changes.some(who) ? "" : " Enable the audit log to see who made each change."}`,
         [{ title: "Revision", number: true }, { title: "When" }, { title: "What" }, { title: "Size", number: true }, { title: "Who" }],
         changes.map((change) => [
-          h("button", { type: "button", class: "link", onclick: () => { revision = Number(change.revision); showValue(); } }, integer(change.revision)),
+          h("a", { href: linkWith({ revision: change.revision }), "aria-current": change.revision === parameter("revision") && "true" }, integer(change.revision)),
           timestamp(change.time),
           change.is_delete ? "deleted" : Number(change.version) === 1 ? "created" : "changed",
           change.is_delete ? "" : size(change.value_bytes),
           who(change),
         ])),
-    hasMore && h("p", { class: "quiet" }, "There are older changes: raftkv history shows them all."));
+    hasMore && note("There are older changes: raftkv history shows them all."));
 
   const load = async () => {
     try {
-      const response = await call("inspect/changes", { key: encode(key) });
-      if (isClosed) return;
-      changes = response.changes ?? [];
-      drawHistory(response.more);
-      await showValue();
-      if (changes.length) findAuthors(response.more);
+      ({ changes = [], more: hasMore } = await read("inspect/changes", { key: encode(key) }, signal));
+      await showValue(); // first, because it would push the history away under the pointer
+      drawHistory();
+      if (changes.length) findAuthors();
     } catch (failure) {
-      if (!isClosed) fail(failure);
+      if (!signal.aborted) fail(failure);
     }
   };
 
   // Requires root and an audit log. The history is complete without the authors, so errors are ignored.
-  const findAuthors = async (hasMore) => {
+  const findAuthors = async () => {
     try {
       const response = await call("inspect/authors", {
         key: encode(key),
         revisions: changes.map((change) => change.revision),
         deletions: changes.filter((change) => change.is_delete).map((change) => change.revision),
-      });
+      }, signal);
       authors = new Map((response.authors ?? []).map((each) => {
         const name = each.user || each.certificate;
         return [each.revision, `${name ? `${name} at ` : ""}${each.address} (${each.method})`];
       }));
-      if (!isClosed && authors.size) drawHistory(hasMore);
+      if (authors.size) drawHistory();
     } catch { /* see above */ }
   };
 
-  if (settings.may_write) show(edit, editor(key, load));
-  show(root, breadcrumbs(key), h("h1", { class: "key" }, visible(key)), shown, edit, history);
+  followParameters(() => {
+    showValue();
+    drawHistory();
+    root.focus({ preventScroll: true });
+  }, signal);
+  show(root, breadcrumbs(key), h("h1", { class: "key" }, visible(key)), shown, settings.may_write && h("div", { onsaved: load }, editor(key)), history);
   load();
-  return () => { isClosed = true; };
+  return () => controller.abort();
 }
 
 function facts(response) {
   const { kv } = response;
-  return h("p", { class: "quiet" },
+  return note([
     `${size(response.value_bytes)}, version ${integer(kv.version)}, changed at revision ${integer(kv.mod_revision)}, created at ${integer(kv.create_revision)}`,
-    Number(kv.lease ?? 0) !== 0 && `, attached to lease ${hex(kv.lease)}`);
+    Number(kv.lease ?? 0) !== 0 && `, attached to lease ${hex(kv.lease)}`,
+  ]);
+}
+
+function raw(bytes) {
+  const text = textOf(bytes);
+  return text !== null && inert(text) === text ? block(text, "raw") : [note(ESCAPES), block(literal(bytes), "raw")];
 }
 
 // Both buttons give the stored bytes of the displayed revision, not the text that was formatted for display.
-function exportTools(key, response, isMasked) {
+function exportTools(key, response, storedBytes, isMasked) {
   const status = h("span", { class: "quiet", role: "status" });
   const button = (label, use) => h("button", {
     type: "button",
@@ -112,8 +167,7 @@ function exportTools(key, response, isMasked) {
     title: isMasked && "Show the values of Secrets first",
     onclick: async () => {
       try {
-        const { kv } = await call("inspect/value", { key: encode(key), revision: response.kv.mod_revision, raw: true });
-        show(status, await use(decode(kv.value)));
+        show(status, await use(await storedBytes()));
       } catch (failure) {
         show(status, failure.message);
       }
@@ -122,99 +176,20 @@ function exportTools(key, response, isMasked) {
   const copyValue = async (bytes) => {
     const text = bytes.includes("\0") ? null : textOf(bytes);
     await copy(text ?? response.text);
-    return text === null ? "Copied as displayed, because the value is binary. Download it for the exact bytes." : "Copied.";
+    return text === null ? "Copied as formatted, because the value is binary. Download it for the exact bytes." : "Copied.";
   };
-  return h("p", { class: "tools" }, button("Copy", copyValue), button("Download", (bytes) => download(key, bytes)), status);
+  return h("span", { class: "tools export" }, status, button("Copy", copyValue), button("Download", (bytes) => download(key, bytes)));
 }
 
 function difference(before, after) {
-  const lines = diff(before, after);
-  if (lines.every(([kind]) => kind === " " || kind === "…")) return h("p", null, "No visible changes.");
   const names = { "+": "added", "-": "removed", "…": "gap" };
+  const withEnd = (line) => line.trimEnd() + line.slice(line.trimEnd().length).replace(/\s/g, escaped); // or it would be invisible
   // Adjacent lines of one kind share an element: with one for each line, a long diff blocks the page for many seconds.
   const blocks = [];
-  for (const [kind, line] of lines) {
+  for (const [kind, line] of diff(before, after)) {
     if (blocks.at(-1)?.kind !== kind) blocks.push({ kind, texts: [] });
-    blocks.at(-1).texts.push(`${kind} ${line}`);
+    blocks.at(-1).texts.push(`${kind} ${kind === " " ? line : withEnd(line)}`);
   }
   return h("pre", { class: "value diff", tabindex: "0", "aria-label": "Lines marked + were added, and lines marked - were removed" },
     blocks.map(({ kind, texts }) => h("span", { class: names[kind] }, texts.join("\n"))));
-}
-
-// Only where the operator allows it: --console=read-write.
-function editor(key, changed) {
-  // Disabled until the current value has loaded, because it would overwrite any input.
-  const text = h("textarea", { rows: 14, spellcheck: "false", "aria-label": "New value", disabled: true });
-  const name = h("input", { class: "key", "aria-label": "Key", value: textOf(key) ?? "", size: 40 });
-  const oldName = name.value; // without line breaks, which this field cannot hold
-  const message = h("p", { role: "status" });
-  let known = null;
-  let lineEnd = "\n";
-  let wasJson = false;
-
-  const colours = h("pre", { "aria-hidden": "true", tabindex: "-1" });
-  const followScroll = () => { colours.scrollTop = text.scrollTop; };
-  const syntax = h("span", { class: "quiet", role: "status" });
-  const format = h("button", { type: "button", hidden: true, onclick: () => { text.value = indented(text.value); checkSyntax(); } }, "Indent JSON");
-  const checkSyntax = () => {
-    format.hidden = text.disabled || !(wasJson || looksLikeJson(text.value));
-    const error = format.hidden ? "" : jsonError(text.value);
-    format.disabled = error !== "";
-    show(syntax, error && `Invalid JSON: ${error}`);
-    // An escaped control character is wider than the original, so the copy would not line up.
-    const isColoured = !format.hidden && text.value.length <= MAX_HIGHLIGHTED_EDIT && inert(text.value) === text.value;
-    show(colours, isColoured && [coloured(text.value), "\n"]);
-    followScroll();
-  };
-  text.addEventListener("scroll", followScroll);
-  text.addEventListener("input", checkSyntax);
-
-  const open = async () => {
-    const found = (await call("kv/range", { key: encode(key) })).kvs?.[0];
-    const old = textOf(decode(found?.value));
-    known = found ?? null;
-    deleteButton.disabled = false;
-    lineEnd = old?.includes("\r\n") ? "\r\n" : "\n";
-    text.value = old ?? "";
-    // A textarea normalises every line break to "\n".
-    const isKept = old !== null && text.value.replaceAll("\n", lineEnd) === old;
-    text.disabled = save.disabled = !isKept;
-    message.textContent = isKept ? "" : "This value is not plain text, so it cannot be edited here.";
-    wasJson = isJson(text.value);
-    checkSyntax();
-  };
-  // Fails if another client has modified the key since it was loaded.
-  const change = async (target, revision, request) => {
-    try {
-      const response = await call("kv/txn", {
-        compare: [{ key: encode(target), target: "MOD", result: "EQUAL", mod_revision: revision }],
-        success: [request],
-      });
-      message.textContent = response.succeeded ? "Done." : "Not saved: the key was modified by another client. Reload it.";
-      if (response.succeeded && target !== key) location.hash = `#/key/${encodeURIComponent(encode(target))}`;
-      else if (response.succeeded) { await open(); changed(); }
-    } catch (failure) {
-      show(message, failure.message);
-    }
-  };
-  const knownRevision = () => known?.mod_revision ?? "0";
-  const put = () => {
-    if (wasJson && jsonError(text.value) && !confirm("The value is no longer valid JSON. Save it anyway?")) return;
-    const target = name.value === oldName ? key : bytesOf(name.value);
-    const revision = target === key ? knownRevision() : "0";
-    const value = encode(bytesOf(text.value.replaceAll("\n", lineEnd)));
-    change(target, revision, { request_put: { key: encode(target), value, ignore_lease: revision !== "0" } });
-  };
-  const remove = () => {
-    if (confirm(`Delete ${visible(key)}?`)) change(key, knownRevision(), { request_delete_range: { key: encode(key) } });
-  };
-  const save = h("button", { type: "button", onclick: put, disabled: true }, "Save");
-  // Disabled until the revision is known; otherwise the deletion would be reported as a conflict.
-  const deleteButton = h("button", { type: "button", class: "danger", onclick: remove, disabled: true }, "Delete");
-  const begin = () => open().catch((failure) => { show(message, failure.message); });
-  return h("details", { class: "card", ontoggle: (event) => event.target.open && begin() },
-    h("summary", null, "Edit"),
-    name, h("div", { class: "editor" }, colours, text),
-    h("p", { class: "tools" }, save, format, deleteButton, syntax),
-    message);
 }

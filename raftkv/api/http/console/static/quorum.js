@@ -1,0 +1,34 @@
+// Reads data from the member's own store, which also works in a partition, and knows whether a quorum has confirmed it.
+
+import { call, encode, NEEDS_LEADER } from "./api.js";
+
+const PATIENCE_MS = 3000; // a leader that was just cut off would hold the request for longer
+// A linearizable read that finds next to nothing, and that every user may send.
+const PROBE = { linearizable: true, limit: 1, start: encode("\xff".repeat(8)) };
+
+// The data of the current view: "none", "confirmed" or "outdated". It stays outdated until the view is drawn again.
+export const data = { state: "none", onChange: () => {} };
+
+export function setData(state) {
+  data.state = state;
+  data.onChange();
+}
+
+// A revision that includes every acknowledged write, or null if the member cannot find one out.
+export async function confirmedRevision() {
+  try {
+    return BigInt((await call("inspect/children", PROBE, AbortSignal.timeout(PATIENCE_MS), NEEDS_LEADER)).header.revision);
+  } catch (failure) {
+    return failure.isDenied ? 0n : null; // permissions are checked after the confirmation
+  }
+}
+
+// `call`, for all data that a view shows.
+export async function read(path, body, signal) {
+  const revision = data.state === "outdated" ? null : await confirmedRevision();
+  const response = await call(path, body, signal);
+  // A proxy may have sent the two requests to different members.
+  if (revision === null || BigInt(response.header.revision) < revision) setData("outdated");
+  else if (data.state === "none") setData("confirmed");
+  return response;
+}
