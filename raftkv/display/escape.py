@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from typing import Final
 
 _CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]")
 """The one definition of unsafe: characters that could move the cursor, change colours or reorder text, and surrogates,
 which cannot be encoded. Line feeds and tabs are allowed."""
-_SURROGATES: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
-"""Surrogates in JSON, escaped or raw. This also matches valid surrogate pairs."""
-_MAX_SPACES: Final = 16 << 20
-"""Limit on the total indentation of a pretty-printed value."""
 
 
 def visible(data: bytes | str) -> str:
@@ -42,35 +38,6 @@ def _escape(match: re.Match[str]) -> str:
     if 0xDC80 <= number <= 0xDCFF:
         number -= 0xDC00
     return f"\\x{number:02x}" if number < 0x100 else f"\\u{number:04x}"
-
-
-def parsed_json(data: bytes) -> Any:
-    """Parses JSON, and replaces lone surrogates with question marks so that all strings can be encoded.
-
-    Raises ValueError, and RecursionError if it is nested too deeply to be shown."""
-    import json  # every command imports this module, but few parse JSON
-
-    found = json.loads(data.decode(errors="surrogatepass"))
-    _check_depth(found)
-    if _SURROGATES.search(data) is None:
-        return found
-    return json.loads(json.dumps(found, ensure_ascii=False).encode(errors="replace"))
-
-
-def _check_depth(found: Any) -> None:
-    """Indented, 100 kB of brackets would become gigabytes. Python 3.14 no longer rejects such nesting."""
-    level, depth, spaces = [found], 0, 0
-    while level:
-        depth += 1
-        level = [
-            inner
-            for each in level
-            if isinstance(each, dict | list)
-            for inner in (each.values() if isinstance(each, dict) else each)
-        ]
-        spaces += 2 * depth * len(level)
-        if spaces > _MAX_SPACES:
-            raise RecursionError
 
 
 def visible_prefix(prefix: bytes) -> str:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING
 
-from raftkv.display.escape import parsed_json, visible
+from raftkv.display.escape import visible
+from raftkv.display.jsontext import indented
 from raftkv.display.kube.objects import stored_object
 
 if TYPE_CHECKING:
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def readable(key: bytes, value: bytes, mask: Mask) -> str:
-    """Kubernetes objects as YAML, other JSON pretty-printed, and anything else unchanged."""
+    """Kubernetes objects as YAML, other JSON indented, and anything else unchanged."""
     found = stored_object(key, value, mask)
     if found is not None:
         # Imported lazily: it costs half a megabyte, and most members never display a value.
@@ -25,11 +25,11 @@ def readable(key: bytes, value: bytes, mask: Mask) -> str:
             return as_yaml(found)
         except (yaml.YAMLError, RecursionError, ValueError):
             pass  # nested too deeply, or a string that YAML cannot represent
-        if not mask.shows_secrets and found.get("kind") == "Secret":
-            return mask.value(value)
+        if found.get("kind") == "Secret" and (hidden := mask.unreadable(value)):
+            return as_yaml(hidden)
     if value[:1] in (b"{", b"["):
         try:
-            return visible(json.dumps(parsed_json(value), indent=2, ensure_ascii=False))
+            return visible(indented(value.decode(errors="surrogateescape")))
         except (ValueError, RecursionError):
             pass
     return visible(value)

@@ -14,57 +14,25 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x10kubernetes.proto\x12\x13raftkvpb.kubernetes\"y\n\x08\x45nvelope\x12\x30\n\ttype_meta\x18\x01 \x01(\x0b\x32\x1d.raftkvpb.kubernetes.TypeMeta\x12\x0b\n\x03raw\x18\x02 \x01(\x0c\x12\x18\n\x10\x63ontent_encoding\x18\x03 \x01(\t\x12\x14\n\x0c\x63ontent_type\x18\x04 \x01(\t\"-\n\x08TypeMeta\x12\x13\n\x0b\x61pi_version\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\"9\n\x06Object\x12/\n\x08metadata\x18\x01 \x01(\x0b\x32\x1d.raftkvpb.kubernetes.Metadata\"\xb4\x04\n\x08Metadata\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rgenerate_name\x18\x02 \x01(\t\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x0b\n\x03uid\x18\x05 \x01(\t\x12\x12\n\ngeneration\x18\x07 \x01(\x03\x12\x35\n\x12\x63reation_timestamp\x18\x08 \x01(\x0b\x32\x19.raftkvpb.kubernetes.Time\x12\x35\n\x12\x64\x65letion_timestamp\x18\t \x01(\x0b\x32\x19.raftkvpb.kubernetes.Time\x12\x39\n\x06labels\x18\x0b \x03(\x0b\x32).raftkvpb.kubernetes.Metadata.LabelsEntry\x12\x43\n\x0b\x61nnotations\x18\x0c \x03(\x0b\x32..raftkvpb.kubernetes.Metadata.AnnotationsEntry\x12\x34\n\x10owner_references\x18\r \x03(\x0b\x32\x1a.raftkvpb.kubernetes.Owner\x12\x12\n\nfinalizers\x18\x0e \x03(\t\x12\x34\n\x0emanaged_fields\x18\x11 \x03(\x0b\x32\x1c.raftkvpb.kubernetes.Manager\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x32\n\x10\x41nnotationsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"&\n\x04Time\x12\x0f\n\x07seconds\x18\x01 \x01(\x03\x12\r\n\x05nanos\x18\x02 \x01(\x05\"E\n\x05Owner\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0b\n\x03uid\x18\x04 \x01(\t\x12\x13\n\x0b\x61pi_version\x18\x05 \x01(\t\"\xc5\x01\n\x07Manager\x12\x0f\n\x07manager\x18\x01 \x01(\t\x12\x11\n\toperation\x18\x02 \x01(\t\x12\x13\n\x0b\x61pi_version\x18\x03 \x01(\t\x12\'\n\x04time\x18\x04 \x01(\x0b\x32\x19.raftkvpb.kubernetes.Time\x12\x13\n\x0b\x66ields_type\x18\x06 \x01(\t\x12.\n\tfields_v1\x18\x07 \x01(\x0b\x32\x1b.raftkvpb.kubernetes.Fields\x12\x13\n\x0bsubresource\x18\x08 \x01(\t\"\x15\n\x06\x46ields\x12\x0b\n\x03raw\x18\x01 \x01(\x0c\"\x9e\x02\n\x06Secret\x12/\n\x08metadata\x18\x01 \x01(\x0b\x32\x1d.raftkvpb.kubernetes.Metadata\x12\x33\n\x04\x64\x61ta\x18\x02 \x03(\x0b\x32%.raftkvpb.kubernetes.Secret.DataEntry\x12\x0c\n\x04type\x18\x03 \x01(\t\x12@\n\x0bstring_data\x18\x04 \x03(\x0b\x32+.raftkvpb.kubernetes.Secret.StringDataEntry\x1a+\n\tDataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a\x31\n\x0fStringDataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x99\x02\n\tConfigMap\x12/\n\x08metadata\x18\x01 \x01(\x0b\x32\x1d.raftkvpb.kubernetes.Metadata\x12\x36\n\x04\x64\x61ta\x18\x02 \x03(\x0b\x32(.raftkvpb.kubernetes.ConfigMap.DataEntry\x12\x43\n\x0b\x62inary_data\x18\x03 \x03(\x0b\x32..raftkvpb.kubernetes.ConfigMap.BinaryDataEntry\x1a+\n\tDataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x31\n\x0f\x42inaryDataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"\t\n\x07Nothingb\x06proto3')
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x10kubernetes.proto\x12\x13raftkvpb.kubernetes\"y\n\x08\x45nvelope\x12\x30\n\ttype_meta\x18\x01 \x01(\x0b\x32\x1d.raftkvpb.kubernetes.TypeMeta\x12\x0b\n\x03raw\x18\x02 \x01(\x0c\x12\x18\n\x10\x63ontent_encoding\x18\x03 \x01(\t\x12\x14\n\x0c\x63ontent_type\x18\x04 \x01(\t\"-\n\x08TypeMeta\x12\x13\n\x0b\x61pi_version\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\"9\n\x06Object\x12/\n\x08metadata\x18\x01 \x01(\x0b\x32\x1d.raftkvpb.kubernetes.Metadata\"@\n\x08Metadata\x12\x34\n\x0emanaged_fields\x18\x11 \x03(\x0b\x32\x1c.raftkvpb.kubernetes.Manager\"C\n\x07Manager\x12\x0f\n\x07manager\x18\x01 \x01(\t\x12\'\n\x04time\x18\x04 \x01(\x0b\x32\x19.raftkvpb.kubernetes.Time\"&\n\x04Time\x12\x0f\n\x07seconds\x18\x01 \x01(\x03\x12\r\n\x05nanos\x18\x02 \x01(\x05\"\t\n\x07Nothingb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kubernetes_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_METADATA_LABELSENTRY']._loaded_options = None
-  _globals['_METADATA_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_METADATA_ANNOTATIONSENTRY']._loaded_options = None
-  _globals['_METADATA_ANNOTATIONSENTRY']._serialized_options = b'8\001'
-  _globals['_SECRET_DATAENTRY']._loaded_options = None
-  _globals['_SECRET_DATAENTRY']._serialized_options = b'8\001'
-  _globals['_SECRET_STRINGDATAENTRY']._loaded_options = None
-  _globals['_SECRET_STRINGDATAENTRY']._serialized_options = b'8\001'
-  _globals['_CONFIGMAP_DATAENTRY']._loaded_options = None
-  _globals['_CONFIGMAP_DATAENTRY']._serialized_options = b'8\001'
-  _globals['_CONFIGMAP_BINARYDATAENTRY']._loaded_options = None
-  _globals['_CONFIGMAP_BINARYDATAENTRY']._serialized_options = b'8\001'
   _globals['_ENVELOPE']._serialized_start=41
   _globals['_ENVELOPE']._serialized_end=162
   _globals['_TYPEMETA']._serialized_start=164
   _globals['_TYPEMETA']._serialized_end=209
   _globals['_OBJECT']._serialized_start=211
   _globals['_OBJECT']._serialized_end=268
-  _globals['_METADATA']._serialized_start=271
-  _globals['_METADATA']._serialized_end=835
-  _globals['_METADATA_LABELSENTRY']._serialized_start=738
-  _globals['_METADATA_LABELSENTRY']._serialized_end=783
-  _globals['_METADATA_ANNOTATIONSENTRY']._serialized_start=785
-  _globals['_METADATA_ANNOTATIONSENTRY']._serialized_end=835
-  _globals['_TIME']._serialized_start=837
-  _globals['_TIME']._serialized_end=875
-  _globals['_OWNER']._serialized_start=877
-  _globals['_OWNER']._serialized_end=946
-  _globals['_MANAGER']._serialized_start=949
-  _globals['_MANAGER']._serialized_end=1146
-  _globals['_FIELDS']._serialized_start=1148
-  _globals['_FIELDS']._serialized_end=1169
-  _globals['_SECRET']._serialized_start=1172
-  _globals['_SECRET']._serialized_end=1458
-  _globals['_SECRET_DATAENTRY']._serialized_start=1364
-  _globals['_SECRET_DATAENTRY']._serialized_end=1407
-  _globals['_SECRET_STRINGDATAENTRY']._serialized_start=1409
-  _globals['_SECRET_STRINGDATAENTRY']._serialized_end=1458
-  _globals['_CONFIGMAP']._serialized_start=1461
-  _globals['_CONFIGMAP']._serialized_end=1742
-  _globals['_CONFIGMAP_DATAENTRY']._serialized_start=1648
-  _globals['_CONFIGMAP_DATAENTRY']._serialized_end=1691
-  _globals['_CONFIGMAP_BINARYDATAENTRY']._serialized_start=1693
-  _globals['_CONFIGMAP_BINARYDATAENTRY']._serialized_end=1742
-  _globals['_NOTHING']._serialized_start=1744
-  _globals['_NOTHING']._serialized_end=1753
+  _globals['_METADATA']._serialized_start=270
+  _globals['_METADATA']._serialized_end=334
+  _globals['_MANAGER']._serialized_start=336
+  _globals['_MANAGER']._serialized_end=403
+  _globals['_TIME']._serialized_start=405
+  _globals['_TIME']._serialized_end=443
+  _globals['_NOTHING']._serialized_start=445
+  _globals['_NOTHING']._serialized_end=454
 # @@protoc_insertion_point(module_scope)

@@ -132,4 +132,5 @@ def _decoded(kv: kv_pb2.KeyValue, shows_secrets: bool) -> bytes:
     mask = Mask(shows_secrets, _SALT)
     response = inspect_pb2.ValueResponse(kv=kv, value_bytes=len(value), is_cut=len(value) > MAX_DECODED_BYTES)
     response.text = readable(kv.key, value[:MAX_DECODED_BYTES], mask)
+    response.is_secret = mask.has_met_secrets
     return response.SerializeToString()

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.display.jsontext import compact
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ Object = dict[str, Any]
 
 
 def as_line(value: object) -> str:
-    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    text = compact(value)
     for character in "<>&\u2028\u2029":  # only strings can have these
         text = text.replace(character, f"\\u{ord(character):04x}")
     return text

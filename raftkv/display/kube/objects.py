@@ -2,36 +2,49 @@
 
 from __future__ import annotations
 
+import json
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.display.escape import parsed_json
-from raftkv.display.kube.schemaless import bytes_text, time_text, unknown_fields
+from raftkv.display.jsontext import MAX_SPACES, compact, parsed
 from raftkv.pb import kubernetes_pb2
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterator
 
     from raftkv.display.kube.secrets import Mask
 
 _PROTOBUF: Final = b"k8s\x00"
 _ENCRYPTED: Final = b"k8s:enc:"
 _SECRETS: Final = b"/secrets/"
-"""Part of the key of every Secret."""
+"""Part of the key of every Secret, and of many other keys."""
+_SIGNS_OF_A_SECRET: Final = (
+    re.compile(rb'\x12\x06Secret|"kind"\s*:\s*"Secret"|[Dd]kind[Ff]Secret'),
+    re.compile(rb'\Ak8s\x00|"apiVersion"\s*:\s*"v1"|[Jj]apiVersion[Bb]v1'),
+)
+"""Its kind and its version, each in protobuf, JSON and CBOR."""
+_MAX_GROWTH: Final = 20
+"""Paths repeat the names above them. Those of real objects are two or three times as long as their tree."""
 
 
 def stored_object(key: bytes, value: bytes, mask: Mask) -> dict[str, Any] | None:
-    """None if the value is not a Kubernetes object, or is corrupt."""
+    """None if the value is not a Kubernetes object, or a dictionary cannot show it as it is stored."""
     if value.startswith(_ENCRYPTED):
         return _encrypted(value)
     try:
         found = _from_protobuf(value, mask) if value.startswith(_PROTOBUF) else _from_json(value, mask)
+        if found is not None:
+            _check_depth(found)
+            return _with_readable_managers(found)
+        if _SECRETS not in key:
+            return None
     except (DecodeError, ValueError, RecursionError):
-        found = None
-    if found is None and _SECRETS in key and not mask.shows_secrets:
-        return {"kind": "Secret", "unreadable": mask.value(value)}
-    return found
+        pass
+    # Two of the three signs are enough, because one may be corrupt or cut off.
+    signs = (_SECRETS in key) + sum(sign.search(value) is not None for sign in _SIGNS_OF_A_SECRET)
+    return mask.unreadable(value) if signs >= 2 else None
 
 
 def last_manager(value: bytes) -> str:
@@ -43,8 +56,9 @@ def last_manager(value: bytes) -> str:
             found = [((each.time.seconds, each.time.nanos), each.manager) for each in fields]
             return max(found)[1] if found else ""
         if value.startswith(b"{"):
-            entries = parsed_json(value)["metadata"]["managedFields"]
-            return str(max((str(each.get("time", "")), str(each["manager"])) for each in entries)[1])
+            entries = json.loads(value)["metadata"]["managedFields"]
+            _, name = max((str(each.get("time", "")), str(each["manager"])) for each in entries)
+            return name.encode(errors="backslashreplace").decode()
     except (DecodeError, ValueError, RecursionError, LookupError, TypeError, AttributeError):
         pass
     return ""
@@ -61,133 +75,76 @@ def _encrypted(value: bytes) -> dict[str, Any]:
     }
 
 
-# --- JSON -------------------------------------------------------------------------------------------------------------
-
-
 def _from_json(value: bytes, mask: Mask) -> dict[str, Any] | None:
-    if not value.startswith(b"{"):
+    if not value.startswith(b"{") or b'"apiVersion"' not in value:
         return None
-    found = parsed_json(value)
+    found: dict[str, Any] = parsed(value)
     if "kind" not in found or "apiVersion" not in found:
         return None
-    if found["kind"] == "Secret":
-        found = mask.json_object(found)
-    metadata = found.get("metadata")
-    if isinstance(metadata, dict) and isinstance(metadata.get("managedFields"), list):
-        entries = [_with_paths(each) if isinstance(each, dict) else each for each in metadata["managedFields"]]
-        found = found | {"metadata": metadata | {"managedFields": entries}}
-    return dict(found)
-
-
-def _with_paths(entry: dict[str, Any]) -> dict[str, Any]:
-    """Rewrites the managed fields as a list of paths, because the fieldsV1 format is hard to read."""
-    kept = {name: value for name, value in entry.items() if name not in ("fieldsV1", "fieldsType")}
-    return kept | {"fields": _paths(entry.get("fieldsV1"))}
-
-
-def _paths(fields: Any, before: str = "") -> list[str]:
-    """`{"f:spec": {"f:replicas": {}}}` -> `spec.replicas`."""
-    if not isinstance(fields, dict) or not fields:
-        return [before] if before else []
-    found: list[str] = []
-    for name, inner in fields.items():
-        if name == ".":
-            continue  # the field itself, as opposed to its children
-        kind, _, rest = name.partition(":")
-        part = f"[{rest}]" if kind in ("k", "v", "i") else f".{rest}" if before else rest
-        found += _paths(inner, before + part)
-    return found or [before]
-
-
-# --- protobuf ---------------------------------------------------------------------------------------------------------
+    return mask.secret(found, {}) if found["kind"] == "Secret" else found
 
 
 def _from_protobuf(value: bytes, mask: Mask) -> dict[str, Any]:
+    # Imported lazily, because few members ever need the schema.
+    from raftkv.display.kube.schema import named_fields, parsed_object
+
     envelope = kubernetes_pb2.Envelope.FromString(value[len(_PROTOBUF) :])
-    head = {"apiVersion": envelope.type_meta.api_version, "kind": envelope.type_meta.kind}
-    if envelope.content_encoding or (envelope.content_type and "protobuf" not in envelope.content_type):
-        how = f"{envelope.content_type} {envelope.content_encoding}".strip()
-        return head | {"content": f"{how}, {len(envelope.raw)} bytes"}
-    if head == {"apiVersion": "v1", "kind": "Secret"}:
-        return head | _secret(kubernetes_pb2.Secret.FromString(envelope.raw), mask)
-    if head == {"apiVersion": "v1", "kind": "ConfigMap"}:
-        config = kubernetes_pb2.ConfigMap.FromString(envelope.raw)
-        files = {name: bytes_text(data) for name, data in sorted(config.binary_data.items())}
-        data = {"data": _sorted(config.data)} | ({"binaryData": files} if files else {})
-        return head | {"metadata": _metadata(config.metadata)} | data
-    anything = kubernetes_pb2.Object.FromString(envelope.raw)
-    return head | {"metadata": _metadata(anything.metadata)} | _other_fields(head["apiVersion"], head["kind"], anything)
+    api_version, kind = envelope.type_meta.api_version, envelope.type_meta.kind
+    if not kind or envelope.content_encoding or (envelope.content_type and "protobuf" not in envelope.content_type):
+        raise ValueError("the envelope holds no object in protobuf")
+    message: Any = parsed_object(api_version, kind, envelope.raw)
+    found = {"apiVersion": api_version, "kind": kind} | named_fields(message)
+    if kind != "Secret":
+        return found
+    return mask.secret(found, {"data": dict(sorted(message.data.items()))} if "data" in found else {})
 
 
-def _other_fields(api_version: str, kind: str, found: kubernetes_pb2.Object) -> dict[str, Any]:
-    """The remaining fields: by name if this release knows the type, otherwise by number."""
-    # Imported lazily, because few values need the schema.
-    from raftkv.display.kube.schema import message_type, named_fields
-
-    known = message_type(api_version, kind)
-    if known is not None:
-        try:
-            fields = named_fields(known.FromString(found.SerializeToString()))
-        except DecodeError:
-            pass  # another release changed a field
-        else:
-            return {name: value for name, value in fields.items() if name != "metadata"}
-    return unknown_fields(found)
-
-
-def _secret(secret: kubernetes_pb2.Secret, mask: Mask) -> dict[str, Any]:
-    def shown(data: bytes) -> str:
-        if not mask.shows_secrets:
-            return mask.value(data)
-        try:
-            return data.decode()
-        except UnicodeDecodeError:
-            return bytes_text(data)
-
-    metadata = _metadata(secret.metadata)
-    if "annotations" in metadata:
-        metadata["annotations"] = mask.annotations(metadata["annotations"])
-    data = {name: shown(each) for name, each in sorted(secret.data.items())}
-    more = {name: shown(each.encode()) for name, each in sorted(secret.string_data.items())}
-    return {"metadata": metadata, "type": secret.type, "data": data} | ({"stringData": more} if more else {})
+def _check_depth(found: Any) -> None:
+    """Raises RecursionError if its lines would need too much indentation."""
+    level, depth, spaces = [found], 0, 0
+    while level:
+        depth += 1
+        level = [
+            inner
+            for each in level
+            if isinstance(each, dict | list)
+            for inner in (each.values() if isinstance(each, dict) else each)
+        ]
+        spaces += 2 * depth * (len(level) + sum(each.count("\n") for each in level if isinstance(each, str)))
+        if spaces > MAX_SPACES:
+            raise RecursionError
 
 
-def _metadata(found: kubernetes_pb2.Metadata) -> dict[str, Any]:
-    """The metadata, without unset fields."""
-    fields = {
-        "name": found.name,
-        "generateName": found.generate_name,
-        "namespace": found.namespace,
-        "uid": found.uid,
-        "generation": found.generation,
-        "creationTimestamp": time_text(found.creation_timestamp.seconds),
-        "deletionTimestamp": time_text(found.deletion_timestamp.seconds),
-        "labels": _sorted(found.labels),
-        "annotations": _sorted(found.annotations),
-        "ownerReferences": [
-            {"apiVersion": each.api_version, "kind": each.kind, "name": each.name} for each in found.owner_references
-        ],
-        "finalizers": list(found.finalizers),
-        "managedFields": list(_managers(found.managed_fields)),
-    }
-    return {name: value for name, value in fields.items() if value}
+# --- managed fields ---------------------------------------------------------------------------------------------------
 
 
-def _managers(entries: Iterable[kubernetes_pb2.Manager]) -> Iterable[dict[str, Any]]:
-    for each in entries:
-        try:
-            fields = _paths(parsed_json(each.fields_v1.raw or b"{}"))
-        except (ValueError, RecursionError):
-            fields = [bytes_text(each.fields_v1.raw)]
-        found = {
-            "manager": each.manager,
-            "operation": each.operation,
-            "subresource": each.subresource,
-            "time": time_text(each.time.seconds),
-            "fields": fields,
-        }
-        yield {name: value for name, value in found.items() if value}
+def _with_readable_managers(found: dict[str, Any]) -> dict[str, Any]:
+    metadata = found.get("metadata")
+    if not isinstance(metadata, dict) or not isinstance(metadata.get("managedFields"), list):
+        return found
+    return found | {"metadata": metadata | {"managedFields": list(map(_with_paths, metadata["managedFields"]))}}
 
 
-def _sorted(found: Mapping[str, str]) -> dict[str, str]:
-    return dict(sorted(found.items()))
+def _with_paths(entry: Any) -> Any:
+    """Rewrites the managed fields as a list of paths, because the fieldsV1 format is hard to read."""
+    if not isinstance(entry, dict) or not isinstance(entry.get("fieldsV1"), dict) or "fields" in entry:
+        return entry
+    paths, room = [], _MAX_GROWTH * len(compact(entry["fieldsV1"]))
+    for path in _paths(entry["fieldsV1"], ()):
+        paths.append(path)
+        room -= len(path)
+        if room < 0:
+            return entry
+    return {name: value for name, value in entry.items() if name not in ("fieldsV1", "fieldsType")} | {"fields": paths}
+
+
+def _paths(fields: Any, before: tuple[str, ...]) -> Iterator[str]:
+    """`{"f:spec": {"f:replicas": {}}}` -> `spec.replicas`."""
+    # "." is the field itself, as opposed to its children.
+    names = [name for name in fields if name != "."] if isinstance(fields, dict) else []
+    if before and not names:
+        yield "".join(before)
+    for name in names:
+        kind, _, rest = name.partition(":")
+        part = f"[{rest}]" if kind in ("k", "v", "i") else f".{rest}" if before else rest
+        yield from _paths(fields[name], (*before, part))

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from contextlib import suppress
+from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -10,10 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 import zstandard
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from raftkv.display.escape import parsed_json
-from raftkv.display.kube.schemaless import data_text, time_text, unknown_fields
+from raftkv.display.jsontext import parsed
+from raftkv.display.kube.schemaless import data_text, unknown_fields
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -43,7 +45,9 @@ _INLINE: Final = frozenset(
     }
 )
 """Messages whose fields Kubernetes inlines into the parent message."""
+_ANY_OBJECT: Final = "k8s.io.apimachinery.pkg.apis.meta.v1.PartialObjectMetadata"
 _MAX_BYTES: Final = 8 << 20
+_NANOS: Final = 10**9
 
 
 @cache
@@ -68,54 +72,82 @@ def message_type(api_version: str, kind: str) -> type[Message] | None:
         return None
 
 
+def parsed_object(api_version: str, kind: str, data: bytes) -> Message:
+    """Only its metadata has names if the kind is unknown, or another release changed a field. Raises DecodeError."""
+    known = message_type(api_version, kind)
+    if known is not None:
+        with suppress(DecodeError):
+            return known.FromString(data)
+    return GetMessageClass(_pool().FindMessageTypeByName(_ANY_OBJECT)).FromString(data)
+
+
 def named_fields(message: Message) -> dict[str, Any]:
-    """The non-empty fields, named as in `kubectl get -o yaml`. Unknown fields are shown by number."""
+    """The fields, named as in `kubectl get -o yaml`. Unknown fields are shown by number. Raises ValueError."""
     found: dict[str, Any] = {}
     for field, value in message.ListFields():
         plain = _plain(field, value)
         if field.name in _INLINE and isinstance(plain, dict):
             found |= plain
-        elif plain not in ("", {}, []):
+        # Kubernetes also stores the strings and times that are not set.
+        elif plain != "" or (field.message_type is not None and value.ByteSize()):
             found[field.name] = plain
     return found | unknown_fields(message)
 
 
 def _plain(field: Any, value: Any) -> Any:
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        if any(isinstance(key, bytes) for key in value):
+            raise ValueError("a name is not UTF-8")
         inner = field.message_type.fields_by_name["value"]
         return {str(key): _one(inner, value[key]) for key in sorted(value)}
     return [_one(field, each) for each in value] if field.is_repeated else _one(field, value)
 
 
 def _one(field: Any, value: Any) -> Any:
-    if isinstance(value, bytes):
-        return data_text(value)
-    if field.message_type is None:
-        return value
-    special = _SPECIAL.get(field.message_type.name)
-    return named_fields(value) if special is None else special(value)
+    if field.message_type is not None:
+        special = _SPECIAL.get(field.message_type.name)
+        value = named_fields(value) if special is None else special(value)
+    return data_text(value) if isinstance(value, bytes) else value
 
 
 # --- types that JSON writes in another form ---------------------------------------------------------------------------
 
 
-def _int_or_string(value: Any) -> int | str:
-    return str(value.strVal) if value.type else int(value.intVal)
+def _metadata(value: Any) -> dict[str, Any]:
+    return {name: each for name, each in named_fields(value).items() if (name, each) != ("generation", 0)}
 
 
-def _json(value: Any) -> Any:
+def _time(value: Any) -> str:
+    if not value.ByteSize():
+        return ""
+    if 0 <= value.nanos < _NANOS:
+        fraction = f".{value.nanos:09}".removesuffix("000") if value.nanos else ""
+        with suppress(ValueError, OverflowError, OSError):
+            return f"{datetime.fromtimestamp(value.seconds, UTC):%Y-%m-%dT%H:%M:%S}{fraction}Z"
+    return f"{value.seconds} s and {value.nanos} ns"
+
+
+def _duration(value: Any) -> str:
+    seconds, nanos = divmod(abs(value.duration), _NANOS)
+    digits = f"{seconds}.{nanos:09}".rstrip("0").removesuffix(".")
+    return f"-{digits}s" if value.duration < 0 else f"{digits}s"
+
+
+def _json(data: bytes) -> Any:
     try:
-        return parsed_json(value.raw) if value.raw else ""
+        return parsed(data)
     except (ValueError, RecursionError):
-        return data_text(value.raw)
+        return data
 
 
 _SPECIAL: Final[Mapping[str, Callable[[Any], Any]]] = {
-    "Time": lambda value: time_text(value.seconds),
-    "MicroTime": lambda value: time_text(value.seconds),
-    "Duration": lambda value: str(timedelta(microseconds=value.duration // 1000)),
+    "ObjectMeta": _metadata,
+    "Time": _time,
+    "MicroTime": _time,
+    "Duration": _duration,
     "Quantity": lambda value: value.string,
-    "IntOrString": _int_or_string,
-    "RawExtension": _json,
-    "JSON": _json,
+    "IntOrString": lambda value: value.strVal if value.type else value.intVal,
+    "FieldsV1": lambda value: _json(value.Raw),
+    "RawExtension": lambda value: _json(value.raw),
+    "JSON": lambda value: _json(value.raw),
 }

@@ -6,7 +6,6 @@ short message may be mistaken for a string, which affects only the display.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError
@@ -65,18 +64,9 @@ def _is_text(data: bytes) -> bool:
 
 
 def data_text(data: bytes) -> str:
-    """The bytes as text if they are printable, otherwise a hex preview."""
-    return data.decode() if _is_text(data) else bytes_text(data)
-
-
-def time_text(seconds: int) -> str:
-    """A timestamp in the JSON format of Kubernetes. Empty for 0, which means unset."""
+    """The bytes as text if they are UTF-8, otherwise a hex preview."""
     try:
-        return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ") if seconds else ""
-    except (ValueError, OverflowError, OSError):
-        return f"{seconds} s"
-
-
-def bytes_text(data: bytes) -> str:
-    rest = "…" if len(data) > _MAX_SHOWN else ""
-    return f"{len(data)} bytes: {data[:_MAX_SHOWN].hex()}{rest}"
+        return data.decode()
+    except UnicodeDecodeError:
+        rest = "…" if len(data) > _MAX_SHOWN else ""
+        return f"{len(data)} bytes: {data[:_MAX_SHOWN].hex()}{rest}"

@@ -143,6 +143,27 @@ async def test_masked_secret_still_shows_that_it_changed(fake_node: FakeNode) ->
     assert "horse" not in first
 
 
+@pytest.mark.parametrize("shows_secrets", [False, True])
+async def test_a_secret_is_flagged_if_there_is_something_to_reveal(fake_node: FakeNode, shows_secrets: bool) -> None:
+    secret = b'{"kind": "Secret", "apiVersion": "v1", "data": {"password": "horse%s"}}'
+
+    async def is_secret(value: bytes, is_raw: bool = False) -> bool:
+        fake_node.put(b"/secrets/a/b", value=value)
+        call: Any = FakeCall()
+        request = pb.ValueRequest(key=b"/secrets/a/b", show_secrets=shows_secrets, raw=is_raw)
+        keys_of(fake_node, asyncio.get_running_loop()).value(call, request, b"")
+        await until(lambda: call.replies)
+        response = pb.ValueResponse.FromString(call.replies[0])
+        assert shows_secrets or not response.is_secret or "horse" not in response.text
+        return response.is_secret
+
+    assert await is_secret(secret % b"")
+    assert await is_secret(secret % (b"x" * module.MAX_DECODED_BYTES))
+    assert not await is_secret(secret % b"", is_raw=True)
+    assert not await is_secret(b"horse")
+    assert not await is_secret(b"k8s:enc:aescbc:v1:key1:horse")
+
+
 def test_internal_error_fails_only_the_call(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_node.put(b"k")
     monkeypatch.setattr(module, "parse_event", lambda _: 1 / 0)
