@@ -8,6 +8,11 @@ from typing import Final
 _CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]")
 """The one definition of unsafe: characters that could move the cursor, change colours or reorder text, and surrogates,
 which cannot be encoded. Line feeds and tabs are allowed."""
+_BLANKS: Final = re.compile(
+    r"(?<![^ ]) | (?![^ ])|"
+    r"[\xa0\xad\u034f\u115f\u1160\u1680\u180e\u2000-\u200d\u202f\u205f-\u2064\u3000\u3164\ufeff\uffa0]"
+)
+"""A space at either end or next to another, any other kind of space, and characters without width."""
 
 
 def visible(data: bytes | str) -> str:
@@ -19,6 +24,11 @@ def visible(data: bytes | str) -> str:
 def visible_line(data: bytes | str) -> str:
     """Also escapes line feeds and tabs, so that a name cannot forge a line or a column."""
     return visible(data).replace("\n", r"\x0a").replace("\t", r"\x09")
+
+
+def visible_name(data: bytes | str) -> str:
+    """Also escapes the spaces that a reader would miss, so that names which differ only in them look different."""
+    return _BLANKS.sub(_escape, visible_line(data))
 
 
 def visible_json(text: str) -> str:

@@ -72,7 +72,7 @@ def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rp
         raise CommandError("--decode needs plain text or -o json", "Omit -w", EXIT_BAD_ARGUMENTS)
     for kv in response.kvs:
         if not out.shows_values_only:
-            out.line(out.data(kv.key))
+            out.key(kv.key)
         if not request.keys_only:
             out.text(readable(kv.key, kv.value, mask))
     if not response.kvs:
@@ -84,7 +84,7 @@ def _show_kvs(out: Output, request: rpc_pb2.RangeRequest, response: rpc_pb2.Rang
         out.note("Key not found." if not request.range_end else "No keys found.")
     elif request.keys_only:
         for kv in response.kvs:
-            out.line(out.data(kv.key))
+            out.key(kv.key)
     elif out.shows_values_only or not request.range_end:
         out.kvs(response.kvs)
     else:

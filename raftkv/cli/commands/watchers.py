@@ -137,7 +137,7 @@ def _show(found: list[Found]) -> None:
     rows = [
         (
             _client_name(watcher),
-            _watched_keys(watcher),
+            _watched_keys(watcher).encode(),
             f"{watcher.revisions_behind:,}",
             size(watcher.queued_bytes),
             member,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.display.escape import visible_line
+from raftkv.display.escape import visible_name
 
 if TYPE_CHECKING:
     from raftkv.prefix_tree import Counted
@@ -30,7 +30,7 @@ def outline(totals: list[Counted], order: Callable[[Counted], Any]) -> list[tupl
             if [counts] == [each for _, each in children[prefix]]:  # its only child says the same, more precisely
                 yield from lines(prefix, indent)
             else:
-                yield indent + visible_line(prefix), counts
+                yield indent + visible_name(prefix), counts
                 yield from lines(prefix, f"{indent}  ")
 
     rest = [count - sum(counts[at] for _, counts in children[root]) for at, count in enumerate(total)]

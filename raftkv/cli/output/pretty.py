@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from raftkv.display.escape import visible, visible_line
+from raftkv.display.escape import visible, visible_line, visible_name
 
 if TYPE_CHECKING:
     from rich.console import JustifyMethod
@@ -47,10 +47,9 @@ def console() -> Screen:
 
 
 def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], screen: Console | None = None) -> None:
-    """Long text is wrapped, and control characters are escaped."""
+    """Long text is wrapped, and control characters are escaped. A cell of bytes is a name, unless it is multiline."""
     screen = screen or console()
-    escapes = [visible if column.is_multiline else visible_line for column in columns]
-    cells = [[escape(cell) for escape, cell in zip(escapes, row, strict=True)] for row in rows]
+    cells = [[_escaped(cell, column) for column, cell in zip(columns, row, strict=True)] for row in rows]
     widths = [
         max(cell_len(column.title), *(_widest_line(row[at]) for row in cells), 1) for at, column in enumerate(columns)
     ]
@@ -71,6 +70,12 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], scre
             grid.add_row(*(Text(row[at]) for at in shown))
         screen.print(grid)
         has_header = False
+
+
+def _escaped(cell: str | bytes, column: Column) -> str:
+    if column.is_multiline:
+        return visible(cell)
+    return visible_name(cell) if isinstance(cell, bytes) else visible_line(cell)
 
 
 def _widest_line(text: str) -> int:

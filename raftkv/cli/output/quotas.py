@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from raftkv.display.escape import visible_prefix
+from raftkv.display.escape import visible_name, visible_prefix
 from raftkv.display.units import size
 from raftkv.observability.health.quotas import QuotaUsage
 
@@ -26,12 +26,13 @@ def as_sentence(quota: QuotaUsage) -> str:
 
 
 def print_quotas(quotas: Iterable[QuotaUsage], screen: Console | None = None) -> None:
-    from raftkv.cli.output.pretty import EMPTY, Column, table
+    from raftkv.cli.output.pretty import EMPTY, Column, console, table
 
+    screen = screen or console()
     numbers = [Column(title, is_number=True) for title in ("USED", "SIZE", "MAX SIZE", "KEYS", "MAX KEYS")]
     rows = [
         [
-            each.prefix,
+            visible_name(each.prefix) if screen.is_terminal else each.prefix,
             f"{each.fraction:.0%}",
             size(each.used_bytes),
             size(each.max_bytes) if each.max_bytes else EMPTY,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.output.gotext import hex_bytes
 from raftkv.cli.output.stdio import write_stderr
-from raftkv.display.escape import visible, visible_json, visible_line
+from raftkv.display.escape import visible, visible_json, visible_line, visible_name
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -106,10 +106,13 @@ class Output:
         for line in lines:
             self.line(line)
 
+    def key(self, key: bytes) -> None:
+        self.line(visible_name(self.data(key)) if self.is_pretty else self.data(key))
+
     def kv(self, kv: kv_pb2.KeyValue) -> None:
         """A key and its value in two lines."""
         if not self.shows_values_only:
-            self.line(self.data(kv.key))
+            self.key(kv.key)
         self.text(self.data(kv.value))
 
     def kvs(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
@@ -129,7 +132,8 @@ class Output:
         """One line for a terminal: revision, event type, key and value."""
         is_put = event.type == event.PUT
         kind = self._painted("PUT   ", "32") if is_put else self._painted("DELETE", "31")
-        words = [self._painted(str(event.kv.mod_revision), "2"), kind, self._painted(self._shown(event.kv.key), "1")]
+        key = visible_name(self.data(event.kv.key))
+        words = [self._painted(str(event.kv.mod_revision), "2"), kind, self._painted(key, "1")]
         if is_put:
             words.append(self._shown(event.kv.value))
         if event.HasField("prev_kv"):

@@ -14,7 +14,7 @@ import pytest
 
 import raftkv
 from raftkv.client import EtcdError
-from raftkv.display.escape import _CONTROLS, visible, visible_json
+from raftkv.display.escape import _CONTROLS, visible, visible_json, visible_name
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter
 from raftkv.observability.metrics.exposition import Exposition
 from raftkv.observability.metrics.family import gauge
@@ -65,6 +65,12 @@ def test_logs_and_labels(name: str) -> None:
 def test_escaping_keeps_ordinary_text_and_json_values() -> None:
     assert visible("Grüße, שלום, 👩\u200d🔬\t\n") == "Grüße, שלום, 👩\u200d🔬\t\n"
     assert json.loads(visible_json(json.dumps(NAMES, ensure_ascii=False))) == list(NAMES)
+
+
+def test_names_that_differ_in_spaces_look_different() -> None:
+    names = ["a b", " a", "a ", "a  b", " ", "a\xa0b", "a\u200b", "\ufeffa"]
+    expected = ["a b", r"\x20a", r"a\x20", r"a\x20\x20b", r"\x20", r"a\xa0b", r"a\u200b", r"\ufeffa"]
+    assert list(map(visible_name, names)) == expected
 
 
 def test_console_escapes_the_same_characters() -> None:
@@ -140,6 +146,18 @@ def test_terminal(member: Member, words: tuple[str, ...]) -> None:
     assert re.search(r"n\\(x9b|u009b)8mz", seen.text), "the name is shown"
     assert_inert(seen.text)
     assert "protobuf" in words or "\nforged" not in seen.text
+
+
+@pytest.mark.slow
+def test_spaces_are_escaped_only_in_the_terminal_format(member: Member) -> None:
+    with member.server.client(user="root", password="password") as client:
+        client.put(" s/a ", "v")
+    get = ("get", " s/", "--prefix")
+    for words in (("ls",), ("du",), get, (*get, "--keys-only"), (*get, "--decode"), ("get", " s/a ")):
+        argv = member.argv(*words)
+        assert r"\x20s/" in on_terminal(argv, columns=1000, environ=clean_environment()).text
+        assert b" s/" in run_cli(argv[3:]).stdout
+    assert " s/a " in on_terminal(member.argv(*get, "-w", "simple"), environ=clean_environment()).text
 
 
 @pytest.mark.slow
