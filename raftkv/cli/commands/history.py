@@ -16,7 +16,7 @@ from raftkv.cli.output.native_json import hex_id, text
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.cli.output.timestamps import format_time
-from raftkv.display.escape import visible_line
+from raftkv.display.escape import visible_line, visible_name, visible_prefix
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
@@ -139,6 +139,9 @@ def diff(session: Session) -> None:
     old, new = (session.client.get(key, revision=each) for each in (first, last))
     old_lines, new_lines = (_lines(kv, mask) for kv in (old, new))
     before, after = _title(old, first), _title(new, last)
+    if old is not None and new is not None and old_lines == new_lines:
+        old_lines, new_lines = (_exact_lines(kv.value, mask) for kv in (old, new))
+        before, after = (f"{title} (stored bytes)" for title in (before, after))
     lines = list(difflib.unified_diff(old_lines, new_lines, before, after, lineterm=""))
     out = session.out
     if out.form is Format.NATIVE_JSON:
@@ -171,6 +174,13 @@ def _last_change(session: Session, key: bytes) -> tuple[int, int]:
 
 def _lines(kv: KeyValue | None, mask: Mask) -> list[str]:
     return [] if kv is None else readable(kv.key, kv.value, mask).split("\n")
+
+
+def _exact_lines(value: bytes, mask: Mask) -> list[str]:
+    """For a change that the readable text does not show. Different values never give the same lines."""
+    if mask.has_met_secrets and not mask.shows_secrets:
+        return [mask.value(value)]
+    return [visible_name(visible_prefix(line)) for line in value.splitlines(keepends=True)]
 
 
 def _title(kv: KeyValue | None, revision: int) -> str:

@@ -78,6 +78,37 @@ def test_diff(run: Run, member: Server) -> None:
     assert run("diff", "d", f"{first + 4}..").stdout == b""
 
 
+SECRET = b'{"apiVersion":"v1","kind":"Secret","data":{"p":"horse"}}'
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (b"[1.10]", b"[1.1]", ["-  1.10", "+  1.1"]),
+        (b"[1]", b"[1] ", ["-[1]", r"+[1]\x20"]),
+        (b"[1,\n2]", b"[1,\r\n2]", [r"-[1,\x0a", r"+[1,\x0d\x0a"]),
+        (b"\x1b", rb"\x1b", [r"-\x1b", r"+\\x1b"]),
+        (b"\x85", "\x85".encode(), [r"-\x85", r"+\xc2\x85"]),
+        (None, b"", ["+"]),
+        (b"k8s:enc:a:v1:k:\x01", b"k8s:enc:a:v1:k:\x02", [r"-k8s:enc:a:v1:k:\x01", r"+k8s:enc:a:v1:k:\x02"]),
+        (SECRET, SECRET + b" ", ["-hidden value 2, 56 bytes", "+hidden value 3, 57 bytes"]),
+        (b"same", b"same", []),
+    ],
+)
+def test_diff_is_empty_only_for_equal_bytes(
+    member: Server, run: Run, old: bytes | None, new: bytes, expected: list[str]
+) -> None:
+    with Client(member.endpoint) as client:
+        client.delete("bytes")
+        if old is not None:
+            client.put("bytes", old)
+        client.put("bytes", new)
+    lines = run("diff", "bytes").stdout.decode().splitlines()
+    assert [line for line in lines[2:] if line[0] in "+-"] == expected
+    assert json.loads(run("diff", "bytes", "-o", "json").stdout)["diff"] == lines
+    assert "horse" not in str(lines)
+
+
 @pytest.mark.parametrize(
     ("argv", "code", "message"),
     [
