@@ -471,7 +471,10 @@ class Link:
                 self._bulk.check(probe)
             self.leader_priority = probe.leader_priority
             self.rtt_s = perf_counter() - sent_s
-            self.clock_ahead_s = probe.clock_ms / 1000 + self.rtt_s / 2 - time.time()
+            # The peer read its clock at some point of the round trip, which a pause or a cut can stretch to seconds.
+            # So the estimate moves only as far as it must.
+            least_s = probe.clock_ms / 1000 - time.time()
+            self.clock_ahead_s = min(max(self.clock_ahead_s or 0.0, least_s), least_s + self.rtt_s)
             self._recent_rtt_s.append(self.rtt_s)
             self.round_trips.observe(self.rtt_s)
         elif code is Code.DEADLINE_EXCEEDED and self._stream is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
@@ -488,6 +489,19 @@ def test_the_link_to_an_older_release_is_down_until_that_process_ends() -> None:
     harness.tick(module.REJECTED_RETRY_S)
     harness.connect()
     assert link.up
+
+
+def test_a_slow_probe_does_not_move_the_estimate_of_the_peers_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness()
+    monkeypatch.setattr(module, "perf_counter", harness.loop.time)
+    monkeypatch.setattr(module, "time", SimpleNamespace(time=harness.loop.time))
+    harness.connect()
+    for ahead_s, held_s in ((60, 0), (60, 45), (7, 0)):
+        harness.tick(module.PROBE_INTERVAL_S + TICK_S)
+        harness.loop.advance(held_s)
+        response = peer_pb2.ProbeResponse(version=RAFTKV_VERSION, clock_ms=int((harness.loop.time() + ahead_s) * 1000))
+        harness.channel.respond(response=response.SerializeToString())
+        assert harness.link.clock_ahead_s == pytest.approx(ahead_s, abs=1.2)
 
 
 def test_round_trips_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
