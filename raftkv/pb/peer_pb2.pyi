@@ -750,19 +750,45 @@ class WitnessedEvent(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Contact:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _ContactEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[WitnessedEvent._Contact.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        NONE: WitnessedEvent._Contact.ValueType  # 0
+        LOST: WitnessedEvent._Contact.ValueType  # 1
+        FLAPPING: WitnessedEvent._Contact.ValueType  # 2
+        REGAINED: WitnessedEvent._Contact.ValueType  # 3
+
+    class Contact(_Contact, metaclass=_ContactEnumTypeWrapper): ...
+    NONE: WitnessedEvent.Contact.ValueType  # 0
+    LOST: WitnessedEvent.Contact.ValueType  # 1
+    FLAPPING: WitnessedEvent.Contact.ValueType  # 2
+    REGAINED: WitnessedEvent.Contact.ValueType  # 3
+
     TIME_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
     FIRST_INDEX_FIELD_NUMBER: _builtins.int
     LAST_INDEX_FIELD_NUMBER: _builtins.int
+    WITNESS_FIELD_NUMBER: _builtins.int
+    CONTACT_FIELD_NUMBER: _builtins.int
+    PEER_FIELD_NUMBER: _builtins.int
     time: _builtins.float
+    """On the clock of the witness."""
     kind: _builtins.str
     text: _builtins.str
     key: _builtins.str
     first_index: _builtins.int
     """One of these Raft entries caused it. Members apply entries in different batches."""
     last_index: _builtins.int
+    witness: _builtins.int
+    """The member that recorded it; 0: the one that reports it."""
+    contact: Global___WitnessedEvent.Contact.ValueType
+    """What happened to the link from the witness to `peer`, if the event is about one."""
+    peer: _builtins.int
     def __init__(
         self,
         *,
@@ -772,14 +798,54 @@ class WitnessedEvent(_message.Message):
         key: _builtins.str = ...,
         first_index: _builtins.int = ...,
         last_index: _builtins.int = ...,
+        witness: _builtins.int = ...,
+        contact: Global___WitnessedEvent.Contact.ValueType = ...,
+        peer: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_index", b"first_index", "key", b"key", "kind", b"kind", "last_index", b"last_index", "text", b"text", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contact", b"contact", "first_index", b"first_index", "key", b"key", "kind", b"kind", "last_index", b"last_index", "peer", b"peer", "text", b"text", "time", b"time", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___WitnessedEvent: _TypeAlias = WitnessedEvent  # noqa: Y015
+
+@_typing.final
+class ShareEventsRequest(_message.Message):
+    """ShareEvents: events for the responding member to keep, so that they outlast the caller's process. Not in 0.7.0."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___WitnessedEvent]: ...
+    def __init__(
+        self,
+        *,
+        events: _abc.Iterable[Global___WitnessedEvent] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShareEventsRequest: _TypeAlias = ShareEventsRequest  # noqa: Y015
+
+@_typing.final
+class ShareEventsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShareEventsResponse: _TypeAlias = ShareEventsResponse  # noqa: Y015
 
 @_typing.final
 class OpenCopyRequest(_message.Message):

@@ -86,8 +86,10 @@ from raftkv.server.repair.identity import IdentityKeeper
 from raftkv.server.root_login import RootLogin
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
+from raftkv.server.timeline.contacts import Contacts
 from raftkv.server.timeline.events import Events
 from raftkv.server.timeline.samples import Samples
+from raftkv.server.timeline.sharing import Sharing
 from raftkv.server.timeline.witness import Witness
 from raftkv.server.transport.service import PeerService, Requests
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
@@ -146,7 +148,7 @@ class Node:
         self.stopped, self.spawn = self.lifecycle.stopped, self.lifecycle.spawn
         self.counters = Counters()
         self.durations = Durations()
-        self.events = Events(config.name)
+        self.events = Events(booted.member_id, config.name)
         self.slow_requests = SlowRequests(config.warning_unary_request_duration_s)
         self._loop_lag = LoopLag(loop, self.durations.loop_lag)
         self._last_tick_s = loop.time()
@@ -527,6 +529,7 @@ class Node:
             ballot=self.content_checks.on_poll,
             hash_content=self.content_checks.on_request,
             diverged=self.divergence.on_report,
+            keep_events=self.events.keep,
         )
         self.peer_service = PeerService(peer_manager, self.inbox, requests, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
@@ -611,9 +614,14 @@ class Node:
         self.samples = Samples(
             self.store, self.peer_manager.links, self.proposals.latency, self.reads.latency, self._fsyncs
         )
-        self._witness = Witness(self.events, self.rawnode, self.members, self.alarms)
+        events, links = self.events, self.peer_manager.links
+        self._witness = Witness(events, self.rawnode, self.applier, self.members, self.alarms)
         self.ready_loop.leader_changed.subscribe(self._witness.on_soft_state)
         self._apply_stage.applied.subscribe(self._witness.on_applied)
+        sharing = Sharing(events, links)
+        events.added.subscribe(sharing.on_added)
+        self._ticked.subscribe(Contacts(events, links, self.members).on_tick, sharing.on_tick)
+        events.add("start", "started")
 
     def _on_wal_synced(self, result: SyncResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
@@ -709,6 +717,7 @@ class Node:
         """Before `stop`: transfer leadership, so that the others need not wait for an election timeout."""
         self.conditions.set(Condition.STOPPING, True)
         if not self.stopped.done():
+            self.events.add("stop", "was asked to stop")
             await self.leadership.transfer_before_stop(self.config.election_timeout_ms / 1000)
 
     async def stop(self) -> None:

@@ -26,6 +26,7 @@ METHODS = {
     "Messages": MEMBER,
     "Forward": MEMBER,
     "Inspect": MEMBER,
+    "ShareEvents": MEMBER,
     "OpenCopy": MEMBER,
     "ReadCopy": MEMBER,
     "CloseCopy": MEMBER,

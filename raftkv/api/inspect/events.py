@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 from raftkv.display import units
 from raftkv.observability.health.readings import repairs
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.server.repair import history
-from raftkv.server.timeline.events import merged
+from raftkv.server.timeline.contacts import sentences
+from raftkv.server.timeline.events import LINK, merged
+from raftkv.server.timeline.witness import REMOVED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -18,19 +21,44 @@ if TYPE_CHECKING:
 
 
 def timeline(view: ClusterView, relay: Relay) -> Iterator[inspect_pb2.TimelineEvent]:
-    """The events in all reports, with their times converted to this member's clock."""
-    witnessed: list[peer_pb2.WitnessedEvent] = []
-    for member in view.members:
-        ahead_s = relay.clock_ahead_s(member.id)
-        for event in (*member.report.events, *_repair_events(member)) if member.report is not None else ():
-            event.time -= ahead_s
-            witnessed.append(event)
-    # A member has no name yet when it is added, or when it wins the first election.
+    """The events in all reports, the newest first, with their times converted to this member's clock."""
+    records = list(_records(view, relay))
+    events = merged(each for each in records if each.kind != LINK)
+    links = _link_events(view, [each for each in records if each.kind == LINK], events)
+    # A member has no name yet when it is added.
     names = {f"{each.id:x}": each.name for each in view.members}
-    for event in merged(witnessed):
+    for event in sorted((*links, *events), key=lambda each: -each.time):  # in a tie, a link follows its cause
         subject, space, rest = event.text.partition(" ")
         text = f"{names.get(subject, subject)}{space}{rest}"
         yield inspect_pb2.TimelineEvent(time=event.time, kind=event.kind, text=text)
+
+
+def _records(view: ClusterView, relay: Relay) -> Iterator[peer_pb2.WitnessedEvent]:
+    """Each once: most are in every report."""
+    seen: set[tuple[int, float, str]] = set()
+    for member in view.members:
+        for event in (*member.report.events, *_repair_events(member)) if member.report is not None else ():
+            witness = event.witness or member.id
+            if (identity := (witness, event.time, event.key or event.text)) not in seen:
+                seen.add(identity)
+                event.time -= relay.clock_ahead_s(witness)
+                yield event
+
+
+def _link_events(
+    view: ClusterView, records: list[peer_pb2.WitnessedEvent], events: list[peer_pb2.WitnessedEvent]
+) -> Iterator[peer_pb2.WitnessedEvent]:
+    """The links of a removed member count until its removal. Those who learn of it late think that they lost it."""
+    names = {f"{each.id:x}": each.name for each in view.members}
+    until_s = dict.fromkeys(names, inf)
+    for removal in events:
+        member, _, change = removal.key.partition(" ")
+        if change == REMOVED:
+            names[member], until_s[member] = removal.text.removesuffix(f" {REMOVED}."), removal.time
+    news = (
+        each for each in records if all(each.time < until_s.get(f"{end:x}", 0) for end in (each.witness, each.peer))
+    )
+    return sentences(news, lambda member_id: names[f"{member_id:x}"])
 
 
 def _repair_events(member: MemberView) -> Iterator[peer_pb2.WitnessedEvent]:

@@ -1,52 +1,91 @@
-"""The events that this member has witnessed, and how those of all members merge into one list.
+"""The events that a member knows, and how those of all members merge into one list.
 
 To add a kind of event, call `Events.add` where it happens. The API and the console show any kind.
+
+A record never changes after its witness has made it. It keeps the time of that member's clock, and is converted only
+for display, so it neither drifts nor doubles however often members pass it on.
 """
 
 from __future__ import annotations
 
 import time
-from collections import Counter, deque
+from collections import Counter
+from copy import copy
 from typing import TYPE_CHECKING, Final
 
-from raftkv.pb import peer_pb2
+from raftkv.pb.peer_pb2 import WitnessedEvent
+from raftkv.server.hooks import Hook
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
 MAX_PER_KIND: Final = 20
-"""Each kind has its own limit, so that frequent backups do not displace the last election."""
+"""Each kind and each link has its own limit, so that frequent backups do not displace the last election."""
+MAX_SERIES: Final = 200
+"""Enough for nine members. Those of removed members would otherwise add up."""
 MAX_TEXT_CHARS: Final = 300
+LINK: Final = "link"
 
 
 class Events:
-    def __init__(self, own_name: str) -> None:
+    def __init__(self, own_id: int, own_name: str) -> None:
+        self._own_id = own_id
         self._own_name = own_name
-        self._by_kind: dict[str, deque[peer_pb2.WitnessedEvent]] = {}
+        self._count = 0
+        self._series: dict[tuple[int, str, int], list[WitnessedEvent]] = {}
+        """By witness, kind and peer; the oldest first."""
+        self.added: Final[Hook[[WitnessedEvent]]] = Hook()
+        """With each event that this member has witnessed itself."""
 
-    def add(self, kind: str, predicate: str) -> None:
-        """Record something that only this member knows. Its name is the subject: `add("start", "started")`."""
-        self.add_shared(kind, f"{self._own_name} {predicate}", "")
+    def add(self, kind: str, predicate: str, key: str = "") -> None:
+        """Record something about this member. Its name is the subject: `add("start", "started")`."""
+        self._record(WitnessedEvent(time=time.time(), kind=kind, key=key), f"{self._own_name} {predicate}")
 
-    def add_shared(self, kind: str, text: str, key: str, indexes: tuple[int, int] = (0, 0)) -> None:
-        """Record something that other members see too, and record under the same `key`.
+    def add_applied(self, kind: str, text: str, key: str, indexes: tuple[int, int]) -> None:
+        """Record what one of the Raft entries between these indexes did. Another member may do so too."""
+        event = WitnessedEvent(time=time.time(), kind=kind, key=key, first_index=indexes[0], last_index=indexes[1])
+        self._record(event, text)
 
-        `indexes`: if it can happen repeatedly, the first and last Raft index of the entries that may have caused it.
-        """
-        if len(text) > MAX_TEXT_CHARS:
-            text = f"{text[:MAX_TEXT_CHARS]}…"
-        event = peer_pb2.WitnessedEvent(time=round(time.time(), 3), kind=kind, text=f"{text}.", key=key)
-        event.first_index, event.last_index = indexes
-        self._by_kind.setdefault(kind, deque(maxlen=MAX_PER_KIND)).append(event)
+    def add_contact(
+        self, peer_id: int, contact: WitnessedEvent.Contact.ValueType, time_s: float, predicate: str
+    ) -> None:
+        # The last record is the state of the link, even if the clock was set back.
+        if earlier := self._series.get((self._own_id, LINK, peer_id)):
+            time_s = max(time_s, earlier[-1].time + 0.001)
+        event = WitnessedEvent(time=time_s, kind=LINK, contact=contact, peer=peer_id)
+        self._record(event, f"{self._own_name} {predicate}")
 
-    def all(self) -> list[peer_pb2.WitnessedEvent]:
-        return [each for events in self._by_kind.values() for each in events]
+    def is_lost(self, peer_id: int) -> bool:
+        """Whether the records say that this member, or an earlier process of it, has no contact with that peer."""
+        series = self._series.get((self._own_id, LINK, peer_id))
+        return series is not None and series[-1].contact != WitnessedEvent.REGAINED
+
+    def _record(self, event: WitnessedEvent, text: str) -> None:
+        self._count += 1
+        event.witness, event.time = self._own_id, round(event.time, 3)
+        event.key = event.key or f"{self._own_id:x} {event.time} {self._count}"
+        event.text = f"{text[:MAX_TEXT_CHARS]}{'…' if len(text) > MAX_TEXT_CHARS else ''}."
+        self.keep([event])
+        self.added.emit(event)
+
+    def keep(self, events: Iterable[WitnessedEvent]) -> None:
+        for event in events:
+            series = self._series.setdefault((event.witness, event.kind, event.peer), [])
+            if event not in series:
+                series.append(copy(event))  # a part of a message keeps all of it in memory
+                series.sort(key=lambda each: each.time)
+                del series[:-MAX_PER_KIND]
+            if len(self._series) > MAX_SERIES:
+                del self._series[min(self._series, key=lambda name: self._series[name][-1].time)]
+
+    def all(self) -> list[WitnessedEvent]:
+        return [each for series in self._series.values() for each in series]
 
 
-def merged(witnessed: Iterable[peer_pb2.WitnessedEvent]) -> list[peer_pb2.WitnessedEvent]:
+def merged(witnessed: Iterable[WitnessedEvent]) -> list[WitnessedEvent]:
     """Each event once, the newest first, as its earliest witness has recorded it: a member that lags sees it late.
     At most MAX_PER_KIND of each kind."""
-    events: list[peer_pb2.WitnessedEvent] = []
+    events: list[WitnessedEvent] = []
     latest: dict[str, tuple[int, int]] = {}  # key -> (last Raft index, position in `events`)
     for each in sorted(witnessed, key=lambda each: each.last_index):
         index, at = latest.get(each.key, (-1, 0))
@@ -55,7 +94,7 @@ def merged(witnessed: Iterable[peer_pb2.WitnessedEvent]) -> list[peer_pb2.Witnes
             events.append(each)
         elif each.time < events[at].time:
             events[at] = each
-    newest: list[peer_pb2.WitnessedEvent] = []
+    newest: list[WitnessedEvent] = []
     counts: Counter[str] = Counter()
     for each in sorted(events, key=lambda each: each.time)[::-1]:
         counts[each.kind] += 1

@@ -104,6 +104,11 @@ class BulkConnection:
         if self._channel is not None:
             self._channel.flush()
 
+    def notify(self, path: bytes, request: bytes) -> None:
+        if self._channel is not None:
+            self._channel.unary(path, request, lambda *_: None, None, None, self._metadata)
+            self._channel.flush()
+
     def probe(self) -> None:
         """Call this before each probe on the first connection, so that the peer always has something to report."""
         if self._channel is not None:

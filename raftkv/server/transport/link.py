@@ -198,6 +198,9 @@ class Link:
         self.lost = 0
         """Messages dropped."""
         self.disconnects = 0
+        self.lost_time_s = 0.0
+        """When the last of them happened (Unix time), which may be long before it was noticed."""
+        self._heard_time_s = 0.0
         self._loop = loop
         self._own_id = identity.member_id
         self._metadata: Final = identity.metadata(peer_id, own_urls)
@@ -290,6 +293,10 @@ class Link:
             self._loop.call_soon(on_done, ctx, Code.UNAVAILABLE, TEXT_NOT_SENT, b"")
         else:
             self._channel.unary(path, request, on_done, ctx, timeout_s, self._metadata)
+
+    def notify(self, path: bytes, request: bytes) -> None:
+        """Make a unary call whose result does not matter. It may be large, so it takes the bulk connection."""
+        self._bulk.notify(path, request)
 
     async def request(self, path: bytes, message: bytes, timeout_s: float) -> bytes:
         """Like `call`, as a coroutine. Raises RpcError."""
@@ -395,6 +402,7 @@ class Link:
                 self._reject()
                 return
             self.up_since_s = self._loop.time()
+            self._heard_time_s = time.time()
             self.not_serving = {}
             self._addresses.found(self.url)
             self._bulk.open()
@@ -435,6 +443,8 @@ class Link:
         self.not_serving = {}
         if was_up and not self._closed:
             self.disconnects += 1
+            was_silent = time.time() - self._heard_time_s > 2 * PROBE_INTERVAL_S
+            self.lost_time_s = self._heard_time_s if was_silent else time.time()
             self._down_since_s = self._loop.time()
             self._next_report_s = self._down_since_s + REPORT_EVERY_S
             _log.warning("lost connection to peer", extra={"kv": {"peer": f"{self.peer_id:x}", "reason": reason}})
@@ -471,9 +481,10 @@ class Link:
                 self._bulk.check(probe)
             self.leader_priority = probe.leader_priority
             self.rtt_s = perf_counter() - sent_s
+            self._heard_time_s = time.time()
             # The peer read its clock at some point of the round trip, which a pause or a cut can stretch to seconds.
             # So the estimate moves only as far as it must.
-            least_s = probe.clock_ms / 1000 - time.time()
+            least_s = probe.clock_ms / 1000 - self._heard_time_s
             self.clock_ahead_s = min(max(self.clock_ahead_s or 0.0, least_s), least_s + self.rtt_s)
             self._recent_rtt_s.append(self.rtt_s)
             self.round_trips.observe(self.rtt_s)

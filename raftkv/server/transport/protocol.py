@@ -59,6 +59,7 @@ HASH_CONTENT: Final = b"/raftkvpb.Peer/HashContent"
 DIVERGED: Final = b"/raftkvpb.Peer/Diverged"
 SALVAGE: Final = b"/raftkvpb.Peer/Salvage"
 INSPECT: Final = b"/raftkvpb.Peer/Inspect"
+SHARE_EVENTS: Final = b"/raftkvpb.Peer/ShareEvents"
 
 KEY_CLUSTER: Final = "raftkv-cluster"
 KEY_FROM: Final = "raftkv-from"

@@ -93,6 +93,7 @@ class Requests(NamedTuple):
     ballot: Callable[[int, peer_pb2.BallotRequest], peer_pb2.Ballot]
     hash_content: Callable[[peer_pb2.HashContentRequest], None]
     diverged: Callable[[int, peer_pb2.DivergedRequest], None]
+    keep_events: Callable[[Sequence[peer_pb2.WitnessedEvent]], None]
 
 
 class PeerService:
@@ -137,6 +138,7 @@ class PeerService:
             .unary("HashContent", self._checked(peer_pb2.HashContentRequest.FromString, self._hash_content))
             .unary("Diverged", self._checked(peer_pb2.DivergedRequest.FromString, self._diverged))
             .unary("Inspect", self._checked(peer_pb2.InspectRequest.FromString, inspect))
+            .unary("ShareEvents", self._checked(peer_pb2.ShareEventsRequest.FromString, self._share_events))
         )
 
     def end_streams(self) -> None:
@@ -315,6 +317,10 @@ class PeerService:
     def _diverged(self, call: Call, request: peer_pb2.DivergedRequest) -> None:
         self._requests.diverged(caller_of(call), request)
         call.reply(peer_pb2.DivergedResponse().SerializeToString())
+
+    def _share_events(self, call: Call, request: peer_pb2.ShareEventsRequest) -> None:
+        self._requests.keep_events(request.events)
+        call.reply(peer_pb2.ShareEventsResponse().SerializeToString())
 
 
 class MessageReceiver:

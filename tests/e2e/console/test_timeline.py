@@ -171,7 +171,11 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
         assert len(elections) == len(set(elections))
         assert elected in elections
         new, name = f"{int(added['ID']):x}", survivor.name
-        rest = [re.sub(r"[\d.]+ .?B", "SIZE", each) for each in events if not re.search("elected|started", each)]
+        rest = [
+            re.sub(r"[\d.]+ .?B", "SIZE", each)
+            for each in events
+            if not re.search("elected|started|contact| again", each)
+        ]
         assert sorted(rest) == sorted(
             [
                 *(f"The NOSPACE alarm was {change} for {name}." for change in ("raised", "cleared") * 2),
@@ -194,6 +198,39 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
         browser.go(url_of("kept"))
         survivor.start()
         browser.wait_for("still here", without=NOT_RESPONDING)
+
+
+def test_events_tell_of_a_crash_and_of_a_partition(browser: Browser) -> None:
+    def rows() -> list[tuple[str, str]]:
+        """(time, text), the oldest first."""
+        script = """
+            const more = document.querySelector('.events + button');
+            if (more.textContent.startsWith('Show all')) more.click();
+            return [...document.querySelectorAll('.events tbody tr')]
+              .map((row) => [row.cells[0].firstChild.textContent, row.cells[2].textContent]);
+        """
+        return [tuple(each) for each in reversed(browser.driver.execute_script(script))]
+
+    def wait_for_story(pattern: str) -> None:
+        """A slow member may get a sentence of its own, and cause an election."""
+        wait_until(pattern, lambda: re.search(pattern, "\n".join(text for _, text in rows()), re.DOTALL))
+
+    with Cluster(3) as cluster:
+        browser.open(cluster["m1"].endpoint)
+        browser.wait_for("m3 started.", "was elected")
+        first = [each for each in rows() if each[1].endswith(("started.", "term 2."))]
+
+        cluster.kill("m3")
+        wait_for_story(r"m3 started\..*lost contact with m3\.")
+        cluster.start()
+        wait_for_story(r"m3 started\..*lost contact with m3\..*m3 started\..*reach(es)? m3 again\.")
+
+        cluster.isolate("m2")
+        wait_for_story(r"lost contact with m2\.")
+        cluster.heal()
+        wait_for_story(r"lost contact with m2\..*reach(es)? m2 again\.")
+        assert [each for each in rows() if each in first] == first
+        assert browser.errors() == []
 
 
 def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> None:

@@ -84,7 +84,7 @@ children: list[Child] = []
 async def service(fake_node: FakeNode) -> AsyncIterator[Snapshots]:
     """Checks afterwards that no process and no pinned transaction is left."""
     node, loop = fake_node, asyncio.get_running_loop()
-    node.loop, node.events = loop, Events("a")
+    node.loop, node.events = loop, Events(1, "a")
     yield Snapshots(node)
     await until(lambda: node.backend.pin_count == 0)
 

@@ -66,7 +66,7 @@ def check(fake_node: FakeNode, link: FakeLink, monkeypatch: pytest.MonkeyPatch) 
     members = [Member(OWN, ("http://a:1",), "a"), Member(OTHER, ("http://b:1",), "b")]
     relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # all that it uses
     fake_node.members = members  # it only iterates over them
-    fake_node.events, fake_node.config.shared = Events("a"), {}
+    fake_node.events, fake_node.config.shared = Events(OWN, "a"), {}
     monkeypatch.setattr(module, "status_response", lambda _context: raw(status_of(OWN)))
     monkeypatch.setattr(module, "describe", lambda _node: {})
     return ClusterCheck(fake_node.context(), relay, lambda _families: 'raftkv_build_info{version="1.0"} 1\n')

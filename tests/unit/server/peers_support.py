@@ -71,7 +71,7 @@ def peer_service(host: Any, snapshots: Any) -> PeerService:
     def method(name: str) -> Any:
         return lambda *arguments: getattr(host, name)(*arguments)
 
-    names = ("on_forwarded", "on_replace", "state_hashes", "ballot", "hash_content", "on_diverged")
+    names = ("on_forwarded", "on_replace", "state_hashes", "ballot", "hash_content", "on_diverged", "keep_events")
     return PeerService(host, host, Requests(*map(method, names)), snapshots)
 
 

@@ -10,12 +10,13 @@ import pytest
 
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb.peer_pb2 import WitnessedEvent
-from raftkv.raft.types import NOBODY, Role, SoftState
+from raftkv.raft.types import Role, SoftState
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.reads import Reads
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.timeline import samples as samples_module
-from raftkv.server.timeline.events import MAX_PER_KIND, MAX_TEXT_CHARS, Events, merged
+from raftkv.server.timeline.contacts import sentences
+from raftkv.server.timeline.events import MAX_PER_KIND, MAX_SERIES, MAX_TEXT_CHARS, Events, merged
 from raftkv.server.timeline.samples import MAX_SAMPLES, Sample, Samples
 from raftkv.server.timeline.witness import Witness
 from raftkv.state.apply.alarms import NOSPACE
@@ -135,14 +136,56 @@ def test_samples_stay_in_order_when_the_clock_is_set_back(sampled: Sampled) -> N
 
 
 def test_events_are_bounded_by_kind() -> None:
-    events = Events("m1")
-    events.add_shared("election", "x" * 1_000_000, "term 2")
+    events = Events(1, "m1")
+    events.add("election", "x" * 1_000_000)
     for number in range(100):
         events.add("snapshot", f"sent snapshot {number}")
     election, *snapshots = events.all()
     assert len(election.text) < MAX_TEXT_CHARS + 5
     assert len(snapshots) == MAX_PER_KIND
     assert snapshots[-1].text == "m1 sent snapshot 99."
+
+
+def test_events_of_peers_are_kept_once_and_within_bounds() -> None:
+    events = Events(1, "m1")
+    events.add("start", "started")
+    own = events.all()
+    events.keep(WitnessedEvent.FromString(each.SerializeToString()) for each in own)
+    assert events.all() == own
+    events.keep(WitnessedEvent(time=number, witness=number, kind="start") for number in range(2, 1000))
+    assert [each.witness for each in events.all()] == [1, *range(1001 - MAX_SERIES, 1000)]
+
+
+def test_a_link_displaces_only_its_own_records_and_keeps_their_order() -> None:
+    events = Events(1, "m1")
+    events.add_contact(2, WitnessedEvent.LOST, 5, "lost m2")
+    for time_s in range(1000, 900, -1):  # the clock runs backwards
+        events.add_contact(3, WitnessedEvent.LOST, time_s, "lost m3")
+        events.add_contact(3, WitnessedEvent.REGAINED, time_s, "reaches m3")
+    assert [each.peer for each in events.all()] == [2] + [3] * MAX_PER_KIND
+    assert [events.is_lost(peer_id) for peer_id in (2, 3, 4)] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("losses", "expected"),
+    [
+        pytest.param([(1, 3, 0.9), (2, 3, 0.1)], [(0.1, "m1 and m2 lost contact with m3.")], id="together"),
+        pytest.param(
+            [(1, 3, 0), (2, 3, 60)], [(0, "m1 lost contact with m3."), (60, "m2 lost contact with m3.")], id="apart"
+        ),
+        pytest.param(
+            [(1, 3, 0), (1, 3, 1)], [(0, "m1 lost contact with m3."), (1, "m1 lost contact with m3.")], id="twice"
+        ),
+        pytest.param(
+            [(1, 3, 0), (2, 3, 0), (1, 2, 1)],
+            [(0, "m1 and m2 lost contact with m3."), (1, "m1 lost contact with m2.")],
+            id="one after the other",
+        ),
+    ],
+)
+def test_only_losses_of_one_fault_share_a_sentence(losses: list[Any], expected: list[tuple[float, str]]) -> None:
+    records = [WitnessedEvent(witness=a, peer=b, time=time_s, contact=WitnessedEvent.LOST) for a, b, time_s in losses]
+    assert [(each.time, each.text) for each in sentences(records, "m{}".format)] == expected
 
 
 def test_merging_keeps_repetitions_and_drops_duplicates() -> None:
@@ -162,42 +205,47 @@ class FakeMembers(list[Member]):
 
 
 class Witnessed:
-    def __init__(self, vote: int = NOBODY) -> None:
-        self.events, self.members = Events("a"), FakeMembers([Member(1, ("http://a:1",), "a")])
+    def __init__(self) -> None:
+        self.events, self.members = Events(1, "a"), FakeMembers([Member(1, ("http://a:1",), "a")])
         self.alarms: list[tuple[int, int]] = []
-        self.rawnode = SimpleNamespace(term=4, status=lambda: SimpleNamespace(vote=vote))
-        parts: tuple[Any, Any, Any] = self.rawnode, self.members, SimpleNamespace(active=self.alarms.copy)
-        self.witness = Witness(self.events, *parts)
+        self.log: Any = SimpleNamespace(term=4)
+        """Both the core and the applier."""
+        parts: tuple[Any, Any] = self.members, SimpleNamespace(active=self.alarms.copy)
+        self.witness = Witness(self.events, self.log, self.log, *parts)
 
-    def follow(self, leader: int, term: int) -> None:
-        self.rawnode.term = term
-        self.witness.on_soft_state(SoftState(leader, Role.FOLLOWER))
+    def elect(self, leader: int, term: int) -> None:
+        self.log.term = term
+        self.witness.on_soft_state(SoftState(leader, Role.LEADER if leader == 1 else Role.FOLLOWER))
 
     def texts(self, kind: str) -> list[str]:
         return [each.text for each in self.events.all() if each.kind == kind]
 
 
-def test_a_starting_member_does_not_report_the_past_as_news() -> None:
+def test_a_starting_leader_does_not_report_the_past_as_news() -> None:
     member = Witnessed()
-    member.follow(1, term=9)
+    member.elect(1, term=9)
     member.members.append(Member(2, ("http://b:1",)))
     member.alarms.append((1, NOSPACE))
     member.witness.on_applied(10)
     member.witness.start(10)
     member.witness.on_applied(11)
-    member.follow(NOBODY, term=9)
-    member.follow(1, term=9)  # it had only lost contact
-    assert [each.text for each in member.events.all()] == ["a started."]
+    assert [each.text for each in member.events.all()] == ["a was elected leader in term 9."]
 
 
-def test_a_starting_member_reports_an_election_in_which_it_has_voted() -> None:
-    member = Witnessed(vote=1)
-    member.follow(1, term=5)
-    assert member.texts("election") == ["a was elected leader in term 5."]
+def test_a_follower_reports_nothing_even_once_it_leads() -> None:
+    member = Witnessed()
+    member.witness.start(10)
+    member.elect(2, term=5)
+    member.alarms.append((1, NOSPACE))
+    member.witness.on_applied(11)
+    member.elect(1, term=6)
+    member.witness.on_applied(12)
+    assert [each.text for each in member.events.all()] == ["a was elected leader in term 6."]
 
 
 def test_membership_changes() -> None:
     member = Witnessed()
+    member.elect(1, term=5)
     member.witness.start(1)
     learner = Member(0xB, ("http://b:1",), is_learner=True)
     voter = replace(learner, name="b", is_learner=False)

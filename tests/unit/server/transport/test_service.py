@@ -130,7 +130,7 @@ def test_caller_with_wrong_identity_is_rejected(harness: Harness, changes: dict[
         [],
         [],
     )
-    assert len(calls) == 11
+    assert len(calls) == 12
 
 
 @pytest.mark.parametrize(

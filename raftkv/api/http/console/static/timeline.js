@@ -75,7 +75,7 @@ export function events() {
     // Redraw only on a change: the user may be selecting text.
     if (drawn === JSON.stringify(rows)) return;
     drawn = JSON.stringify(rows);
-    show(list, table("As witnessed by the reachable members. Except for repairs, only since they started",
+    show(list, table("As the reachable members know them. A member that cannot be reached may be down or cut off",
       [{ title: "Time" }, { title: "Kind" }, { title: "Event" }],
       rows.map(([time, age, kind, text]) => [[time, " ", h("span", { class: "quiet" }, age)], h("span", { class: "kind", "data-kind": kind }, kind), text])));
   }

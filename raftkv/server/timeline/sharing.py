@@ -1,0 +1,42 @@
+"""Gives events to the peers, so that they last as long as any member runs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftkv.pb import peer_pb2
+from raftkv.server.transport.protocol import SHARE_EVENTS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from raftkv.server.timeline.events import Events
+    from raftkv.server.transport.link import Link
+    from raftkv.server.transport.links import Links
+
+
+class Sharing:
+    """A peer gets all events on each new connection, and then those that this member witnesses. No call is repeated:
+    one that is lost was lost with its connection."""
+
+    def __init__(self, events: Events, links: Links) -> None:
+        self._events = events
+        self._links = links
+        self._connected_since_s: dict[int, float | None] = {}
+        """By peer, as of the last tick."""
+
+    def on_tick(self, _now: float) -> None:
+        for link in self._links:
+            if link.is_connected and link.connected_since_s != self._connected_since_s.get(link.peer_id):
+                _send(link, self._events.all())
+        self._connected_since_s = {link.peer_id: link.connected_since_s for link in self._links}
+
+    def on_added(self, event: peer_pb2.WitnessedEvent) -> None:
+        """Does not wait for a tick, because this process may be about to end."""
+        for link in self._links:
+            if link.is_connected:
+                _send(link, [event])
+
+
+def _send(link: Link, events: Iterable[peer_pb2.WitnessedEvent]) -> None:
+    link.notify(SHARE_EVENTS, peer_pb2.ShareEventsRequest(events=events).SerializeToString())
