@@ -14,7 +14,7 @@ import pytest
 
 import raftkv
 from raftkv.client import EtcdError
-from raftkv.display.escape import _CONTROLS, visible, visible_json, visible_name
+from raftkv.display.escape import _BLANKS, _CONTROLS, visible, visible_json, visible_name
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter
 from raftkv.observability.metrics.exposition import Exposition
 from raftkv.observability.metrics.family import gauge
@@ -74,7 +74,8 @@ def test_names_that_differ_in_spaces_look_different() -> None:
 
 
 def test_console_escapes_the_same_characters() -> None:
-    assert f"/{_CONTROLS.pattern}/gu" in (SOURCES / "api/http/console/static/text.js").read_text()
+    for each in (_CONTROLS, _BLANKS):
+        assert f"/{each.pattern}/gu" in (SOURCES / "api/http/console/static/text.js").read_text()
 
 
 def test_commands_write_only_through_the_functions_that_escape() -> None:

@@ -2,7 +2,7 @@
 
 // The characters of raftkv/display/escape.py; a test compares them. Line feeds and tabs are allowed.
 const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]/gu;
-const SPACES = /^ | $| (?= )|(?<= ) |[^\S ]|[\xad\u180e\u200b\u2060]/gu;
+const BLANKS = /(?<![^ ]) | (?![^ ])|[\xa0\xad\u034f\u115f\u1160\u1680\u180e\u2000-\u200d\u202f\u205f-\u2064\u3000\u3164\ufeff\uffa0]/gu;
 export const escaped = (character) => {
   const code = character.charCodeAt(0);
   return code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`;
@@ -23,7 +23,8 @@ export function textOf(bytes) {
 export const inert = (text) => text.replace(CONTROLS, escaped);
 
 // A name as one line of printable text. Invalid UTF-8 is escaped too, and so is any space that one could overlook.
-export const visible = (bytes) => inert(textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped)).replace(SPACES, escaped);
+export const visible = (bytes) => inert(textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped))
+  .replace(/[\t\n]/g, escaped).replace(BLANKS, escaped);
 
 // Bytes as lines of ASCII. Different bytes never give the same text.
 export const literal = (bytes) => bytes.replaceAll("\\", "\\\\").replace(/[^\n -~]/g, escaped);

@@ -3,6 +3,7 @@
 import { chart } from "./chart.js";
 import { nameOf } from "./cluster.js";
 import { h, show, table } from "./dom.js";
+import { keep, kept } from "./place.js";
 import { points, sampling } from "./samples.js";
 import { ago, milliseconds, rate, timestamp } from "./text.js";
 
@@ -21,11 +22,11 @@ const MIN_PERIOD_S = 60;
 const FIRST_EVENTS = 8;
 
 export function charts() {
-  let [period, response] = [3600, null];
+  let [period, response] = [kept().period ?? 3600, null];
   const select = (time) => all.forEach(([, each]) => each.showValuesAt(time));
   const all = Object.entries(MEASURES).map(([name, measure]) => [name, chart(measure, select)]);
   const buttons = PERIODS.map(([name, seconds]) =>
-    h("button", { type: "button", onclick: () => { period = seconds; if (response) draw(response); } }, name));
+    h("button", { type: "button", onclick: () => { period = seconds; keep({ period }); if (response) draw(response); } }, name));
 
   function draw(newResponse) {
     response = newResponse;
