@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.requests import batches, interval
@@ -39,14 +40,15 @@ def undelete(session: Session) -> None:
     revision = args["rev"]
     if args.has("rev") and revision <= 0:
         raise CommandError(f"{revision} is not a revision", code=EXIT_BAD_ARGUMENTS)
+    # A member lists leases without asking a quorum, so they are fetched only after it has served a linearizable read.
+    leases = cache(lambda: frozenset(client.leases.list()))
     try:
         if args.has("at"):
             revision = revision_at(session, args["at"])
-        leases = frozenset(client.leases.list())
         for page in client.pages(start=start, end=end or start + b"\0", revision=revision):
             missing = _missing(client, page)
             tally.existing += len(page) - len(missing)
-            restorable = [kv for kv in missing if not kv.lease or kv.lease in leases]
+            restorable = [kv for kv in missing if not kv.lease or kv.lease in leases()]
             tally.expired += len(missing) - len(restorable)
             if args["dry-run"]:
                 tally.restored += len(restorable)
