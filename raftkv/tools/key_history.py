@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client import Code, Compacted, EtcdError
-from raftkv.client._methods import RANGE, TIME_OF
+from raftkv.client._methods import TIME_OF
 from raftkv.client._values import Event
 from raftkv.errors import StartError
-from raftkv.pb import history_pb2, rpc_pb2
+from raftkv.pb import history_pb2
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -35,8 +35,8 @@ def has_reliable_progress(version: str) -> bool:
 def changes_of(client: Client, key: bytes, timeout_s: float) -> list[Event]:
     """Oldest first. The first change may predate the compact revision, if it was still the key's value then.
     Raises StartError, EtcdError."""
-    found = client.call(RANGE.name, rpc_pb2.RangeRequest(key=key), RANGE.response, repeatable=True)
-    newest, last = found.header.revision, found.kvs[0].mod_revision if found.kvs else 0
+    found = client.range(key)
+    newest, last = found.revision, found[0].mod_revision if found else 0
     oldest = 1
     while True:
         changes: list[Event] = []
