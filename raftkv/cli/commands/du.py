@@ -15,12 +15,12 @@ from raftkv.cli.output.prefixes import outline
 from raftkv.cli.output.quotas import as_sentence, print_quotas, usage_of
 from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.cli.output.stream import Format
-from raftkv.client import Code, EtcdError, PermissionDenied
+from raftkv.client import Code, EtcdError, PermissionDenied, Unavailable
 from raftkv.client._interval import after_prefix
-from raftkv.client._methods import USAGE
+from raftkv.client._methods import CHILDREN, STATUS, USAGE
 from raftkv.display.escape import visible_line
 from raftkv.display.units import size
-from raftkv.pb import inspect_pb2, quota_pb2
+from raftkv.pb import inspect_pb2, quota_pb2, rpc_pb2
 from raftkv.prefix_tree import PrefixTree, prefix_of
 from raftkv.steps import run_to_end
 
@@ -33,6 +33,9 @@ ETCD: Final = "etcd does not report the size of old revisions"
 NOT_ROOT: Final = "only the root user can see the size of old revisions"
 ROLLED_UP: Final = (
     "{count:,} smaller prefixes are counted in their parents. To see more, name a prefix or raise --limit."
+)
+OUTDATED: Final = (
+    "These figures may be outdated: no quorum has confirmed them. `raftkv status` shows which members have one."
 )
 MAX_DEPTH: Final = 1000
 SCREEN_PREFIXES: Final = 25
@@ -69,6 +72,7 @@ class Report(NamedTuple):
     rolled_up: int = 0
     limitation: str = ""
     """The reason if the rows lack old revisions."""
+    may_be_outdated: bool = False
 
 
 def du(session: Session) -> None:
@@ -86,7 +90,7 @@ def du(session: Session) -> None:
         raise CommandError(f"--limit={limit} must be between 1 and {MAX_PREFIXES}", code=EXIT_BAD_VALUE)
     measure = _MEASURES.get(order, inspect_pb2.UsageRequest.BYTES)
     request = inspect_pb2.UsageRequest(prefix=prefix, depth=depth, limit=limit, measure=measure)
-    rows, quotas, rolled_up, limitation = _usage(session, request)
+    rows, quotas, rolled_up, limitation, may_be_outdated = _usage(session, request)
 
     def row_of(name: bytes, counts: list[int]) -> Row:
         return Row(name, counts[1], None if limitation else counts[2], counts[0])
@@ -97,8 +101,15 @@ def du(session: Session) -> None:
     totals = tree.totals()
     rows = sorted((row_of(*each) for each in run_to_end(tree.rows())), key=_ORDERS[order])
     total, rolled_up = row_of(*totals[0]), rolled_up + tree.rolled_up
+    if may_be_outdated:
+        write_stderr(f"{OUTDATED}\n")
     if out.form is Format.NATIVE_JSON:
-        found = {"total": _as_json(total), "prefixes": [_as_json(row) for row in rows], "rolled_up": rolled_up}
+        found = {
+            "total": _as_json(total),
+            "prefixes": [_as_json(row) for row in rows],
+            "rolled_up": rolled_up,
+            "may_be_outdated": may_be_outdated,
+        }
         out.json(found | ({"quotas": [of_message(each) for each in quotas]} if quotas else {}))
         return
     if limitation:
@@ -121,6 +132,7 @@ def _usage(session: Session, request: inspect_pb2.UsageRequest) -> Report:
     client = session.client.with_timeout(max(session.flag("command-timeout"), TIMEOUT_S))
     try:
         with busy(session.args, "counting keys and revisions"):
+            confirmed = _confirmed_revision(session, request.prefix)
             found = call(client, USAGE, request)
     except PermissionDenied as rejection:
         if "permission denied" not in str(rejection):
@@ -131,7 +143,21 @@ def _usage(session: Session, request: inspect_pb2.UsageRequest) -> Report:
             raise
         return Report(_counted(session, request.prefix, request.depth), [], limitation=ETCD)
     rows = [Row(each.prefix, each.keys, each.revisions, each.bytes) for each in found.prefixes]
-    return Report(rows, list(found.quotas), found.rolled_up)
+    may_be_outdated = confirmed is None or found.header.revision < confirmed  # another member may have counted
+    return Report(rows, list(found.quotas), found.rolled_up, may_be_outdated=may_be_outdated)
+
+
+def _confirmed_revision(session: Session, prefix: bytes) -> int | None:
+    """The revision of a linearizable read; None without a quorum. Raises EtcdError if no member serves this user
+    within --command-timeout, so that the count's long timeout is not spent on waiting for one."""
+    has_leader = session.call(STATUS, rpc_pb2.StatusRequest()).leader != 0
+    if not has_leader and len(session.endpoints) == 1:
+        return None
+    request = inspect_pb2.ChildrenRequest(prefix=prefix, limit=1, linearizable=True)  # a learner would reject a Range
+    try:
+        return session.call(CHILDREN, request).header.revision
+    except Unavailable:
+        return None
 
 
 def _counted(session: Session, prefix: bytes, depth: int) -> list[Row]:

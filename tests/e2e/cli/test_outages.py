@@ -22,6 +22,7 @@ from tests.support.terminal import Terminal
         ("endpoint health", 1),
         ("endpoint status", 1),
         ("lease list", 2),
+        ("du", 1),
         ("watch k", 1),
         ("lock name", 1),
         ("elect name v", 1),
