@@ -6,6 +6,7 @@ import base64
 import os
 import shutil
 import urllib.parse
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -27,6 +28,10 @@ _FLAGS: Final = (
     # Every name below .test is this machine, and no other is looked up.
     "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.*",
 )
+_PRESENTS_CERTIFICATE: Final = {
+    "profile.content_settings.exceptions.auto_select_certificate": {"*,*": {"setting": {"filters": [{}]}}}
+}
+"""Instead of asking which one, in a dialog that no driver can reach."""
 _HAS_ROUTED: Final = """
     if (!document.querySelector('footer')?.hasChildNodes()) return false;
     if (!('routedTo' in window)) {
@@ -44,7 +49,9 @@ class Browser:
     After an action that changes the URL, the previous view is gone. The data of the new one may still be loading.
     """
 
-    def __init__(self, width: int = 1280, height: int = 900) -> None:
+    def __init__(self, width: int = 1280, height: int = 900, *, home: Path | None = None) -> None:
+        """`home`: has an NSS database with the CAs to trust, and at most one certificate to present. Without it, every
+        server's certificate is accepted."""
         from selenium import webdriver
         from selenium.webdriver.chrome.service import Service
 
@@ -53,9 +60,15 @@ class Browser:
             options.add_argument(each)
         if os.geteuid() == 0:  # Chromium has no sandbox for root
             options.add_argument("--no-sandbox")
-        options.accept_insecure_certs = True  # those of the tests' own CAs
+        environment = dict(os.environ)
+        if home is None:
+            options.accept_insecure_certs = True  # those of the tests' own CAs
+        else:
+            environment["HOME"] = str(home)
+            options.add_experimental_option("prefs", _PRESENTS_CERTIFICATE)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-        self.driver: Any = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
+        service = Service(shutil.which("chromedriver"), env=environment)
+        self.driver: Any = webdriver.Chrome(options=options, service=service)
         self.driver.set_script_timeout(240)  # on a busy machine, a large page may block scripts for more than 30 s
         self._size = width, height
 
@@ -150,12 +163,12 @@ class Browser:
         self.driver.quit()
 
 
-def open_browser(**size: int) -> Browser:
+def open_browser(*, home: Path | None = None, **size: int) -> Browser:
     """Skips the test if no browser is installed."""
     pytest.importorskip("selenium", reason=NEEDED)
     if shutil.which("chromedriver") is None:
         pytest.skip(NEEDED)
-    return Browser(**size)
+    return Browser(home=home, **size)
 
 
 def url_of(key: str) -> str:

@@ -5,10 +5,9 @@ The browser resolves every name below .test to this machine, which is what DNS r
 
 from __future__ import annotations
 
-import http.client
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 
 from raftkv.client import Client
 from tests.e2e.console.browser_support import Browser, url_of
+from tests.e2e.console.reverse_proxy import PREFIX, proxy
 from tests.support.certificates import Authority
 from tests.support.http_server import serving
 from tests.support.patience import PATIENCE_S
@@ -93,27 +93,6 @@ def shows_secret(browser: Browser, address: str, scheme: str = "http") -> None:
     browser.wait_for(_SECRET)
 
 
-def proxy(endpoint: str, *, keeps_host: bool, tls: ssl.SSLContext | None = None) -> AbstractContextManager[str]:
-    """A reverse proxy that serves a member below /kv."""
-
-    class Forward(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            headers = {name: value for name, value in self.headers.items() if keeps_host or name.lower() != "host"}
-            body = self.rfile.read(int(self.headers.get("content-length", 0)))
-            with closing(http.client.HTTPConnection(endpoint, timeout=PATIENCE_S)) as upstream:
-                upstream.request(self.command, self.path.removeprefix("/kv"), body or None, headers)
-                response = upstream.getresponse()
-                self.send_response_only(response.status)
-                for name, value in response.getheaders():
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(response.read())
-
-        do_POST = do_GET  # noqa: N815
-
-    return serving(Forward, tls)
-
-
 @pytest.mark.parametrize("flags", [(), ("--cors=https://ui.test",)], ids=["by default", "another origin allowed"])
 def test_a_page_of_another_site_gets_nothing(browser: Browser, start: Start, site: str, flags: tuple[str]) -> None:
     member = start(*flags)
@@ -168,13 +147,13 @@ def test_the_console_works_behind_a_proxy_with_tls(
     pair, tls = Authority(tmp_path / "pki").server(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(pair.cert, pair.key)
     with proxy(start().endpoint, keeps_host=keeps_host, tls=tls) as url:
-        shows_secret(browser, url.replace("https://127.0.0.1", "proxy.test") + "/kv", "https")
+        shows_secret(browser, url.replace("https://127.0.0.1", "proxy.test") + PREFIX, "https")
 
 
 def test_a_proxy_without_tls_needs_its_name_in_the_whitelist(browser: Browser, start: Start) -> None:
     with proxy(start("--host-whitelist=proxy.test").endpoint, keeps_host=True) as url:
-        shows_secret(browser, url.replace("http://127.0.0.1", "proxy.test") + "/kv")
-        browser.driver.get(url.replace("127.0.0.1", "other.test") + "/kv/console")
+        shows_secret(browser, url.replace("http://127.0.0.1", "proxy.test") + PREFIX)
+        browser.driver.get(url.replace("127.0.0.1", "other.test") + f"{PREFIX}/console")
         browser.wait_for("--host-whitelist")
 
 
@@ -184,5 +163,5 @@ def test_a_proxy_that_replaces_the_host_needs_its_origin_in_cors(browser: Browse
     with proxy(f"127.0.0.1:{port}", keeps_host=False) as url:
         allowed, rebound = (url.replace("127.0.0.1", name) for name in ("proxy.test", "other.test"))
         start(f"--cors={allowed}", f"--listen-client-http-urls=http://127.0.0.1:{port}")
-        assert "--cors" in call_from(browser, f"{rebound}/kv/version", f"{rebound}/kv")["read"]
-        shows_secret(browser, allowed.removeprefix("http://") + "/kv")
+        assert "--cors" in call_from(browser, f"{rebound}{PREFIX}/version", f"{rebound}{PREFIX}")["read"]
+        shows_secret(browser, allowed.removeprefix("http://") + PREFIX)
