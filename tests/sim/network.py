@@ -182,7 +182,7 @@ class _Direction:
         self._receiver = receiver
         self.is_read = True
         self.received_s = 0.0
-        """When something last arrived."""
+        """When something last arrived, by the receiver's clock."""
         self._last_s = 0.0
         self._held: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
         self._held_s = 0.0
@@ -241,7 +241,7 @@ class _Direction:
 
     def _deliver(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         if self._connection.is_open and self.is_read:
-            self.received_s = self._network.world.now_s
+            self.received_s = self._receiver.clock()
             action(*arguments)
 
 
@@ -653,7 +653,7 @@ class ServerCall:
     def last_received_at(self) -> float:
         """It must also advance while a large message is arriving, or the bulk connection counts as stalled."""
         direction = self._connection.to_server
-        return self._connection.server.world.now_s if direction.is_arriving else direction.received_s
+        return self._connection.server.clock() if direction.is_arriving else direction.received_s
 
     def metadata(self, key: str) -> Any:
         return next((value for name, value in self._metadata if name == key), None)
