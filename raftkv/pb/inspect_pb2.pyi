@@ -113,7 +113,7 @@ class LinkState(_message.Message):
     """Member ids."""
     target: _builtins.int
     state: _builtins.str
-    """up, down, or unknown if the source did not respond."""
+    """up, down (also if it is open, but silent), or unknown if the source did not respond."""
     round_trip_s: _builtins.float
     """The recent median; 0: unknown."""
     def __init__(
@@ -255,6 +255,7 @@ class MemberState(_message.Message):
     LAST_REPAIR_TIME_FIELD_NUMBER: _builtins.int
     IS_DISK_STALLED_FIELD_NUMBER: _builtins.int
     IS_REPLICATING_FIELD_NUMBER: _builtins.int
+    FSYNC_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     name: _builtins.str
     state: _builtins.str
@@ -284,6 +285,8 @@ class MemberState(_message.Message):
     is_disk_stalled: _builtins.bool
     is_replicating: _builtins.bool
     """It is, or is connected to, a leader that a majority confirms. Otherwise entries_behind is only a lower bound."""
+    fsync: _builtins.str
+    """WAL fsync latency as `raftkv status` shows it, such as "p99 5.0 ms". Empty before the first fsync."""
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -315,10 +318,11 @@ class MemberState(_message.Message):
         last_repair_time: _builtins.int = ...,
         is_disk_stalled: _builtins.bool = ...,
         is_replicating: _builtins.bool = ...,
+        fsync: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "is_disk_stalled", b"is_disk_stalled", "is_replicating", b"is_replicating", "last_repair_time", b"last_repair_time", "last_scrub_time", b"last_scrub_time", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "fsync", b"fsync", "is_disk_stalled", b"is_disk_stalled", "is_replicating", b"is_replicating", "last_repair_time", b"last_repair_time", "last_scrub_time", b"last_scrub_time", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,7 +13,8 @@ from typing import Any, Final
 import pytest
 
 from raftkv.api.http import metric_readers
-from raftkv.api.http.member_page import describe
+from raftkv.api.http.member_page import SILENT_S, describe
+from raftkv.api.inspect.relay import NO_RESPONSE
 from raftkv.api.services import Services
 from raftkv.client import AsyncClient, EtcdError
 from raftkv.observability.health.collector import Collector
@@ -167,13 +168,56 @@ class BrokenLinks(simulation.Simulation):
         return AsyncClient(self.machines[member].client_address, timeout=timeout_s, require_leader=False)
 
 
+class FreshPartition(BrokenLinks):
+    """Asks every second after the cut, on both sides, while the connections are still open and after they close."""
+
+    async def _work(self, nemesis: Nemesis) -> None:
+        for each in self.voters():
+            each.start()
+        await asyncio.sleep(simulation.LEADS_BY_S)
+        assert await self._writable() == self.members()
+        self.world.after(0.0, self._break_links)
+        await asyncio.sleep(0.1)
+        await asyncio.gather(*(self._check_at(second) for second in range(9)))
+
+    async def _check_at(self, second: int) -> None:
+        await asyncio.sleep(second)
+        status, *_ = await asyncio.gather(self._status(), *map(self._check_console, self.members()))
+        texts = {each["text"] for each in status["findings"]}
+        assert len(texts) <= 1, texts
+        if second > SILENT_S:
+            assert "The network is partitioned" in texts.pop()
+            assert {(each["from"], each["to"]) for each in status["links"] if each["state"] != "up"} == self._broken
+
+    async def _check_console(self, name: str) -> None:
+        console = await self._console(name)
+        beyond = {target for source, target in self._broken if source == name}
+        here = len(self.members()) - len(beyond)
+        assert len(console.findings) == 1, console.findings
+        assert ", ".join(sorted(beyond)) in console.findings[0].text
+        assert {each.name: each.error for each in console.members if each.error} == dict.fromkeys(beyond, NO_RESPONSE)
+        assert sum(each.state == "up" for each in console.links) == here * (here - 1)
+        assert not [each for each in console.members if each.name in beyond and each.state == "leader"]
+        if here < len(beyond):
+            assert "cannot reach a majority, so writes fail here" in console.text
+        else:
+            assert f"{here} of {len(self.members())} members are reachable" in console.text
+
+
 def node_of(running: Machine) -> Node:
     assert running.node is not None
     return running.node
 
 
-def play(monkeypatch: pytest.MonkeyPatch, members: int, pattern: Pattern, how: str, seed: int) -> None:
-    monkeypatch.setattr(simulation, "Simulation", partial(BrokenLinks, pattern, how))
+def play(
+    monkeypatch: pytest.MonkeyPatch,
+    members: int,
+    pattern: Pattern,
+    how: str,
+    seed: int,
+    story: type[BrokenLinks] = BrokenLinks,
+) -> None:
+    monkeypatch.setattr(simulation, "Simulation", partial(story, pattern, how))
     monkeypatch.setattr(
         machine, "Services", lambda node, counts, _: Services(node, counts, partial(network_metrics, node))
     )
@@ -198,6 +242,14 @@ def test_three_members_with_refused_connections(monkeypatch: pytest.MonkeyPatch,
 @pytest.mark.parametrize("pattern", subsets(combinations(range(3), 2))[1:], ids=label)
 def test_three_members_with_dropped_packets(monkeypatch: pytest.MonkeyPatch, pattern: Pattern) -> None:
     play(monkeypatch, 3, pattern, "cut", len(pattern))
+
+
+@pytest.mark.parametrize(("members", "minority"), [(3, [0]), (3, [1]), (5, [0]), (5, [0, 1]), (5, [1, 2])], ids=str)
+def test_a_partition_is_one_true_finding_at_every_moment(
+    monkeypatch: pytest.MonkeyPatch, members: int, minority: list[int]
+) -> None:
+    pattern = tuple(pair for pair in permutations(range(members), 2) if (pair[0] in minority) != (pair[1] in minority))
+    play(monkeypatch, members, pattern, "cut", len(pattern), FreshPartition)
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -13,7 +13,7 @@ from raftkv.api.grpc.status import status_response
 from raftkv.api.http.member_page import describe
 from raftkv.api.inspect.events import timeline
 from raftkv.api.inspect.settings import redacted_response
-from raftkv.observability.health.collector import Collector
+from raftkv.observability.health.collector import MAX_AGE_S, MAX_ROUNDS, Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
 from raftkv.observability.health.links import LinkReport, is_replicating, links, may_have_quorum_elsewhere
@@ -22,6 +22,7 @@ from raftkv.observability.health.quotas import QUOTA_FAMILIES, prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
+    fsync_text,
     has_stalled_disk,
     last_scrub_s,
     quota_bytes,
@@ -44,17 +45,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 REPORT: Final = "Report"
-CACHE_S: Final = 1.0
-"""How long a response is reused, because every open console polls."""
-FIGURES: Final = (
-    "etcd_mvcc_put_total",
-    "etcd_mvcc_delete_total",
-    "etcd_mvcc_range_total",
-    "etcd_disk_wal_fsync_duration_seconds_sum",
-    "etcd_disk_wal_fsync_duration_seconds_count",
-    "etcd_debugging_mvcc_keys_total",
-    "etcd_debugging_mvcc_watcher_total",
-)
+FIGURES: Final = ("etcd_debugging_mvcc_keys_total", "etcd_debugging_mvcc_watcher_total")
 """The metrics in `MemberState.figures`."""
 FAMILIES: Final = (
     "raftkv_build_info",
@@ -76,7 +67,7 @@ FAMILIES: Final = (
     "etcd_network_active_peers",
     "etcd_disk_wal_fsync_duration_seconds",
     *QUOTA_FAMILIES,
-    *(name for name in FIGURES if not name.startswith("etcd_disk")),
+    *FIGURES,
 )
 """The metric families that a report includes."""
 
@@ -92,7 +83,8 @@ class ClusterCheck:
         self._metrics = metrics
         self._waiting: list[Call] = []
         self._response = b""
-        self._cached_at_s = float("-inf")
+        self._outdated_at_s = float("-inf")
+        """Until then the response is reused, because every open console polls."""
 
     # --- one member ---------------------------------------------------------------------------------------------------
 
@@ -111,38 +103,61 @@ class ClusterCheck:
     # --- all members --------------------------------------------------------------------------------------------------
 
     def cluster(self, call: Call, _request: inspect_pb2.ClusterRequest, _message: bytes) -> None:
-        if time.monotonic() - self._cached_at_s < CACHE_S:
+        if time.monotonic() < self._outdated_at_s:
             call.reply(self._response)
             return
-        if self._waiting:
-            self._waiting.append(call)
-            return
-        local_report = self._local_report()
         self._waiting.append(call)
-        collector = Collector(self._node.cluster_id, (each.to_message() for each in self._node.members))
+        if len(self._waiting) == 1:
+            self._ask(Collector(self._node.cluster_id, (each.to_message() for each in self._node.members)), 1)
+
+    def _ask(self, collector: Collector, number: int) -> None:
+        """Begin the round with this number."""
+        try:
+            local_report = self._local_report()
+        except Exception as failure:
+            self._fail(failure)
+            return
         for member in collector.pending:
             if self._node.member_id == member.ID:
-                self._on_report((collector, member), Code.OK, "", local_report)
+                self._on_report((collector, number, member), Code.OK, "", local_report)
             else:
-                self._relay.ask(member.ID, REPORT, b"", self._on_report, (collector, member))
+                self._relay.ask(member.ID, REPORT, b"", self._on_report, (collector, number, member))
 
-    def _on_report(self, context: tuple[Collector, rpc_pb2.Member], code: Code, text: str, response: bytes) -> None:
-        collector, member = context
+    def _on_report(
+        self, context: tuple[Collector, int, rpc_pb2.Member], code: Code, text: str, response: bytes
+    ) -> None:
+        collector, number, member = context
         outage = Outage.REPAIRING if text == REPAIRING else Outage.OTHER
         collector.add(member.ID, _decode(member, response) if code is Code.OK else text, outage)
         if collector.pending:
             return
-        waiting, self._waiting = self._waiting, []
+        if number < MAX_ROUNDS:
+            collector.forget_outdated()
+        if collector.pending:
+            self._ask(collector, number + 1)
+        else:
+            self._respond(collector)
+
+    def _respond(self, collector: Collector) -> None:
         try:
-            self._response = self._diagnose(collector.view()._replace(is_from_member=True))
-        except Exception as failure:  # otherwise these calls would never finish
-            _log.exception("cluster health check failed")
-            for call in waiting:
-                reject(call, Status(Code.INTERNAL, f"cluster health check failed: {failure}"))
+            view = collector.view()._replace(is_from_member=True)
+            self._response = self._diagnose(view)
+        except Exception as failure:
+            self._fail(failure)
             return
-        self._cached_at_s = time.monotonic()
+        self._outdated_at_s = (
+            min((each.report.received_s for each in view.members if each.report), default=0) + MAX_AGE_S
+        )
+        waiting, self._waiting = self._waiting, []
         for call in waiting:
             call.reply(self._response)
+
+    def _fail(self, failure: Exception) -> None:
+        """Otherwise the waiting calls would never finish, nor any later one."""
+        _log.exception("cluster health check failed")
+        waiting, self._waiting = self._waiting, []
+        for call in waiting:
+            reject(call, Status(Code.INTERNAL, f"cluster health check failed: {failure}"))
 
     def _diagnose(self, view: ClusterView) -> bytes:
         problems = findings(view, time.time(), self._caller(view))
@@ -186,7 +201,8 @@ def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:
         return f"its response cannot be decoded: {error}"
     pages = Pages(Metrics(report.metrics), page if isinstance(page, dict) else {}, None)
     settings = {each.name: each.value for each in listed}
-    return Report(", ".join(member.clientURLs), status, (), pages, settings, events=report.events)
+    endpoint = ", ".join(member.clientURLs)
+    return Report(endpoint, status, (), pages, settings, events=report.events, received_s=time.monotonic())
 
 
 def _finding(found: Finding) -> inspect_pb2.Finding:
@@ -222,6 +238,7 @@ def _state(view: ClusterView, member: MemberView, clock_ahead_s: int) -> inspect
     state.store_bytes = used_bytes(member.report)
     state.quota_bytes = quota_bytes(member.report) or 0
     state.sync_p99_s = sync_p99_s(member) or 0.0
+    state.fsync = fsync_text(member)
     state.round_trip_s = round_trip_s(member) or 0.0
     state.certificate_end_s = int(certificate_expiry_s(member) or 0)
     state.is_disk_stalled = has_stalled_disk(member)

@@ -27,6 +27,9 @@ MAX_IN_FLIGHT: Final = 128
 MAX_IN_FLIGHT_PER_CONNECTION: Final = 8
 """A peer cannot tell clients apart, so the relaying member shares its capacity between them."""
 MAX_WAITING: Final = 1024
+NO_RESPONSE: Final = "it does not respond"
+"""Whether a call times out, is aborted or is never sent depends only on how long ago the link was cut."""
+_UNANSWERED: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
 """on_response(context, code, text, response)."""
@@ -74,13 +77,18 @@ class Relay:
         timeout_s: float = TIMEOUT_S,
     ) -> None:
         """`on_response` is called once, possibly synchronously."""
+
+        def on_done(_context: None, code: Code, text: str, response: bytes) -> None:
+            if code in _UNANSWERED:
+                code, text = Code.UNAVAILABLE, REPAIRING if self._is_repairing(member_id) else NO_RESPONSE
+            on_response(context, code, text, response)
+
         link = self._links.get(member_id)
         if link is None or not link.up:
-            text = REPAIRING if self._is_repairing(member_id) else "not connected to that member"
-            on_response(context, Code.UNAVAILABLE, text, b"")
-            return
-        request = peer_pb2.InspectRequest(method=method, body=body)
-        link.call(INSPECT, request.SerializeToString(), on_response, context, timeout_s)
+            on_done(None, Code.UNAVAILABLE, "", b"")
+        else:
+            request = peer_pb2.InspectRequest(method=method, body=body)
+            link.call(INSPECT, request.SerializeToString(), on_done, None, timeout_s)
 
     def ask_for(
         self,

@@ -16,13 +16,12 @@ from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
+    fsync_text,
     last_scrub_s,
-    latest_sync_p99_s,
     quota_bytes,
     quota_fraction,
     repairs,
     round_trip_s,
-    sync_mean_s,
     used_bytes,
     version_of,
 )
@@ -107,7 +106,7 @@ def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
         state,
         _store(member.report),
         _behind(view, member),
-        _fsync(member),
+        fsync_text(member) or "-",
         milliseconds(round_trip_s(member)),
         "-" if expiry_s is None else _days((expiry_s - now_s) / 86400),
         version_of(member),
@@ -119,13 +118,6 @@ def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
 def _behind(view: ClusterView, member: MemberView) -> str:
     behind = entries_behind(view, member)
     return f"{behind:,}" if behind or is_replicating(view, member) else "unknown"
-
-
-def _fsync(member: MemberView) -> str:
-    for name, seconds in (("p99", latest_sync_p99_s(member)), ("mean", sync_mean_s(member))):
-        if seconds is not None:
-            return f"{name} {milliseconds(seconds)}"
-    return "-"
 
 
 def _link(source: MemberView, target: MemberView) -> str:

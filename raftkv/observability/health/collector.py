@@ -2,34 +2,54 @@
 
 The caller does the I/O. A member asks its peers and passes their reports to a `Collector`. A command that knows only
 some endpoints passes a `Source` to `collect`.
+
+A silent member holds up a round of queries for its timeout, in which the others may elect a leader or lose their
+quorum. So another round replaces the reports that have become outdated meanwhile.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence, Set
+import time
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from raftkv.observability.health.conditions import REMEDIES, TOO_OLD, WITHOUT_DATA
+from raftkv.observability.health.links import UP, link_between
 from raftkv.observability.health.splits import split_endpoints
 from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Report, Unreachable
+from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.pb import inspect_pb2, rpc_pb2
+    from raftkv.pb import inspect_pb2
 
+MAX_AGE_S: Final = 1.0
+"""An older report is outdated."""
+MAX_ROUNDS: Final = 3
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _MAX_THREADS: Final = 16
 _WRONG_MEMBER: Final = "a different member responded at that address"
+
+_Results: TypeAlias = dict[str, Report | Unreachable]
+"""By endpoint."""
+
+
+def _is_outdated(result: Report | Unreachable) -> bool:
+    return isinstance(result, Report) and time.monotonic() - result.received_s > MAX_AGE_S
+
+
+def _is_connected(member: MemberView, peers: Sequence[MemberView]) -> bool:
+    return any(link_between(each, member).state == UP for each in peers)
 
 
 class Collector:
     def __init__(self, cluster_id: int, members: Iterable[rpc_pb2.Member]) -> None:
         self._cluster_id: Final = cluster_id
         self._members: Final = sorted(members, key=lambda each: (not each.name, each.name, each.ID))
-        self._reports: Final[dict[int, Report]] = {}
+        self._reports: dict[int, Report] = {}
         self._errors: Final[dict[int, tuple[str, Outage]]] = {}
 
     @property
@@ -44,15 +64,19 @@ class Collector:
         else:
             self._errors[member_id] = result, outage
 
-    def view(self) -> ClusterView:
-        connected = self._connected()
-        members = tuple(self._member_view(each, f"{each.ID:x}" in connected) for each in self._members)
-        return ClusterView(self._cluster_id, members, self._leader(connected), self._alarms())
+    def forget_outdated(self) -> None:
+        """Their members are `pending` again."""
+        self._reports = {member_id: each for member_id, each in self._reports.items() if not _is_outdated(each)}
 
-    def _member_view(self, member: rpc_pb2.Member, is_connected: bool) -> MemberView:
+    def view(self) -> ClusterView:
+        members = tuple(map(self._member_view, self._members))
+        members = tuple(each._replace(is_connected=_is_connected(each, members)) for each in members)
+        return ClusterView(self._cluster_id, members, self._leader(members), self._alarms())
+
+    def _member_view(self, member: rpc_pb2.Member) -> MemberView:
         report = self._reports.get(member.ID)
         error, outage = self._errors.get(member.ID, ("", Outage.OTHER))
-        view = MemberView(member, report, error, is_connected, outage)
+        view = MemberView(member, report, error, False, outage)
         conditions = self._told_to_peers(member.ID)
         if TOO_OLD in conditions:  # only its peers know why it waits
             return view._replace(by_peers=conditions, outage=Outage.OTHER)
@@ -70,31 +94,22 @@ class Collector:
                 return {name: str(reason) for name, reason in conditions.items()}
         return {}
 
-    def _leader(self, connected: Set[str]) -> int:
+    def _leader(self, members: Sequence[MemberView]) -> int:
         """A partitioned or paused member may still name an old leader, so the highest term wins."""
         reports = self._reports
         known = [each.status for each in reports.values() if each.status.leader]
         leader = max(known, key=lambda each: each.raftTerm).leader if known else 0
         # Followers name a dead leader until the next election. If some metrics are missing, it may be alive and
         # merely unreachable from here.
-        if leader in reports or f"{leader:x}" in connected or not all(each.pages for each in reports.values()):
+        if leader in reports or not all(each.pages for each in reports.values()):
             return leader
-        return 0
+        named = self._member_view(rpc_pb2.Member(ID=leader))  # the member list may not have it yet
+        return leader if _is_connected(named, members) else 0
 
     def _alarms(self) -> tuple[Alarm, ...]:
         """Taken from Status, because the Alarm RPC needs a leader."""
         errors = (error for report in self._reports.values() for error in report.status.errors)
         return tuple(sorted({Alarm(int(id_ or 0), kind) for error in errors for id_, kind in _ALARM.findall(error)}))
-
-    def _connected(self) -> set[str]:
-        """The ids, in hex, of the members that a peer is connected to."""
-        return {
-            sample.labels.get("Remote", "")
-            for report in self._reports.values()
-            if report.pages is not None
-            for sample in report.pages.metrics.all("etcd_network_active_peers")
-            if sample.value == 1
-        }
 
 
 class Source(Protocol):
@@ -108,7 +123,18 @@ class Source(Protocol):
 def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
     """Query these endpoints concurrently, then the members that were not among them. So it also works through a tunnel
     or a load balancer. The view has no members if no voter responded."""
-    reports, unreachable = _fetch_all(source, endpoints)
+    results: _Results = {}
+    for _ in range(MAX_ROUNDS):
+        results = {endpoint: each for endpoint, each in results.items() if not _is_outdated(each)}
+        view = _one_round(source, endpoints, results)
+        if not any(map(_is_outdated, results.values())):
+            break
+    return view
+
+
+def _one_round(source: Source, endpoints: Sequence[str], results: _Results) -> ClusterView:
+    fetch_all = partial(_fetch_all, source, results)
+    reports, unreachable = fetch_all(endpoints)
     # If the endpoints belong to several clusters, choose the one with the most reports, or the first.
     ids = [each.cluster_id for each in reports]
     cluster_id = max(ids, key=ids.count, default=0)
@@ -119,7 +145,7 @@ def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
     for report in ours:
         collector.add(report.member_id, report)
 
-    more, failed = _fetch_all(source, [url for each in collector.pending for url in source.endpoints_of(each)])
+    more, failed = fetch_all([url for each in collector.pending for url in source.endpoints_of(each)])
     for report in more:
         if report.cluster_id == cluster_id:
             collector.add(report.member_id, report)
@@ -153,8 +179,21 @@ def with_closed_ports(view: ClusterView, diagnose: Callable[[str], inspect_pb2.C
     return view._replace(members=tuple(members.values()))
 
 
-def _fetch_all(source: Source, endpoints: Sequence[str]) -> tuple[list[Report], tuple[Unreachable, ...]]:
+def _fetch_all(
+    source: Source, results: _Results, endpoints: Sequence[str]
+) -> tuple[list[Report], tuple[Unreachable, ...]]:
+    """Queries only the endpoints that are not in `results`, and adds them."""
+
+    def fetch(endpoint: str) -> Report | Unreachable:
+        result = results.get(endpoint)
+        if result is None:
+            result = source.fetch(endpoint)
+            if isinstance(result, Report):
+                result = result._replace(received_s=time.monotonic())
+            results[endpoint] = result
+        return result
+
     with ThreadPoolExecutor(_MAX_THREADS) as pool:
-        results = list(pool.map(source.fetch, dict.fromkeys(endpoints)))
-    reports = [each for each in results if isinstance(each, Report)]
-    return reports, tuple(each for each in results if isinstance(each, Unreachable))
+        found = list(pool.map(fetch, dict.fromkeys(endpoints)))
+    reports = [each for each in found if isinstance(each, Report)]
+    return reports, tuple(each for each in found if isinstance(each, Unreachable))

@@ -104,7 +104,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_no_quorum(view, commands),
         *_not_serving(view),
         *_alarms(view, commands),
-        *_broken_links(view, commands),
+        *_network(view, commands),
         *_faulty_links(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
         *_recent_corruption(view, now_s),
@@ -190,7 +190,7 @@ def _recent_corruption(view: ClusterView, now_s: float) -> Iterator[Finding]:
 def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     up = [each for each in view.voters if is_up(each)]
     if may_have_quorum_elsewhere(view):
-        yield _minority(view, commands)
+        yield _minority(view, commands)._replace(merged=tuple(each.name for each in _lost(view)))
     elif len(up) < view.quorum:
         lost = [each for each in view.voters if not is_up(each)]
         down = " or ".join(each.name for each in lost)
@@ -223,24 +223,15 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
             yield Finding(Level.DOWN, text, remedy, command, names, is_there=True)
         else:  # each has a finding of its own, with the remedy that fits it
             yield Finding(Level.DOWN, text, f"Bring back {which}, with {their} data.", "", names)
-    elif not leader_has_quorum(view):
-        first = next((each for each in up if each.report is not None), up[0])
-        text = "There is no leader, although enough members are up."
-        if view.leader_id:
-            text = "The leader cannot reach a majority."
-        remedy = (
-            "If this lasts longer than a few seconds, the members cannot reach each other: test the network from each "
-            "of them."
-        )
-        yield _network_fault(view, first, text, remedy, commands)._replace(level=Level.DOWN)
 
 
 def _minority(view: ClusterView, commands: Commands) -> Finding:
     """Disaster recovery is never advised here: if the others are working, it would split the cluster."""
     silent = [each for each in view.voters if each.report is None and each.info.name]
+    silent += [each for each in _lost(view) if each.info.isLearner]
     text = (
-        f"No response from {_names(silent)}. From here, members that are down look the same as a majority that keeps "
-        "working beyond a network partition."
+        f"No response from {_names(silent)}{_errors(view, silent)}. From here, members that are down look the same as "
+        "a majority that keeps working beyond a network partition."
     )
     if any(map(_fails_with_tls, silent)):
         return Finding(Level.DOWN, text, _RENEW, "", _names(silent))
@@ -256,6 +247,41 @@ def _minority(view: ClusterView, commands: Commands) -> Finding:
     )
     here = next((each for each in view.members if each.report is not None), silent[0])
     return _network_fault(view, here, text, remedy, commands)._replace(level=Level.DOWN)
+
+
+def _network(view: ClusterView, commands: Commands) -> list[Finding]:
+    """A partition is one finding, however many members it hides or leaves without a leader."""
+    if may_have_quorum_elsewhere(view):  # `_minority` has it
+        return []
+    found = [*_broken_links(view, commands), *_down_or_partitioned(view, commands)]
+    up = [each for each in view.voters if is_up(each)]
+    if len(up) < view.quorum or leader_has_quorum(view):
+        return found or list(_without_leader(view, commands))
+    text = (
+        "The leader cannot reach a majority."
+        if view.leader_id
+        else "There is no leader, although enough members are up."
+    )
+    if found:
+        return [found[0]._replace(level=Level.DOWN, text=f"{text} {found[0].text}"), *found[1:]]
+    first = next((each for each in up if each.report is not None), up[0])
+    remedy = (
+        "If this lasts longer than a few seconds, the members cannot reach each other: test the network from each "
+        "of them."
+    )
+    return [_network_fault(view, first, text, remedy, commands)._replace(level=Level.DOWN)]
+
+
+def _without_leader(view: ClusterView, commands: Commands) -> Iterator[Finding]:
+    """This shows a partition before the links do."""
+    members = [each for each in view.members if each.report is not None and not each.report.status.leader]
+    if members and view.leader_id:
+        has, it_is = ("has", "It is") if len(members) == 1 else ("have", "They are")
+        text = f"{_names(members)} {has} no leader, but other members do. {it_is} partitioned from the leader."
+        remedy = f"Test the network from {members[0].name}. Its logs show why it cannot reach a peer."
+        yield _network_fault(view, members[0], text, remedy, commands)._replace(
+            merged=tuple(each.name for each in members)
+        )
 
 
 def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
@@ -276,10 +302,8 @@ def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     yield _network_fault(view, source, text, remedy, commands)
 
 
-def _is_beyond_partition(view: ClusterView, member: MemberView) -> bool:
-    """Whether the finding of `_broken_links` already shows it on another side than the leader."""
-    side = {each.id: number for number, group in enumerate(sides(view)) for each in group}
-    return bool(broken_links(view)) and side.get(view.leader_id, side[member.id]) != side[member.id]
+def _has_broken_link(view: ClusterView, member: MemberView) -> bool:
+    return any(member.id in (each.source.id, each.target.id) for each in broken_links(view))
 
 
 def _faulty_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
@@ -479,12 +503,8 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             commands.client("status"),
             name,
         )
-    if not status.leader and view.leader_id and not _is_beyond_partition(view, member):
-        text = f"{name} has no leader, but other members do. It is partitioned from the leader."
-        remedy = f"Test the network from {name}. Its logs show why it cannot reach a peer."
-        yield _network_fault(view, member, text, remedy, commands)
     behind = entries_behind(view, member)
-    if behind is not None and behind > MAX_ENTRIES_BEHIND:
+    if behind is not None and behind > MAX_ENTRIES_BEHIND and status.leader and not _has_broken_link(view, member):
         yield Finding(
             attention,
             f"{name} is {behind:,} log entries behind.",
@@ -561,17 +581,13 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> I
             "",
             name,
         )
-    elif member.is_connected or _needs_start(view, member):
+    elif _needs_start(view, member) or (member.is_connected and not _is_behind_broken_link(view, member)):
         yield _silent(view, member, commands)
-    else:
-        alike = [
-            each
-            for each in view.members
-            if _is_unexplained(view, each)
-            and (each.error, each.outage, each.is_connected) == (member.error, member.outage, False)
-        ]
-        if member is alike[0]:
-            yield _down_or_partitioned(view, alike, commands)
+
+
+def _is_behind_broken_link(view: ClusterView, member: MemberView) -> bool:
+    """A member asks its peers over its links, so the finding of `_broken_links` explains why there is no report."""
+    return view.is_from_member and _has_broken_link(view, member)
 
 
 def _silent(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
@@ -592,16 +608,26 @@ def _silent(view: ClusterView, member: MemberView, commands: Commands) -> Findin
     return Finding(Level.ATTENTION, text, remedy, command, name, is_there=True)
 
 
-def _down_or_partitioned(view: ClusterView, members: Sequence[MemberView], commands: Commands) -> Finding:
-    """One finding for all members that fail with the same error, as those beyond a partition do."""
-    names, error = _names(members), f": {members[0].error or _NO_ADDRESS}"
+def _lost(view: ClusterView) -> list[MemberView]:
+    """The members that nobody hears from, for no known reason."""
+    silent = (each for each in view.members if _is_unexplained(view, each) and not each.is_connected)
+    return [each for each in silent if not is_stopped(view, each) and not _fails_with_tls(each)]
+
+
+def _errors(view: ClusterView, members: Sequence[MemberView]) -> str:
+    """A member cannot tell why a peer does not respond."""
+    errors = dict.fromkeys(each.error or _NO_ADDRESS for each in members)
+    return "" if view.is_from_member else f": {'; '.join(errors)}"
+
+
+def _down_or_partitioned(view: ClusterView, commands: Commands) -> Iterator[Finding]:
+    members = _lost(view)
+    if not members:
+        return
+    names, merged = _names(members), tuple(each.name for each in members)
     are, they, them, hung = ("is", "it", "it", "it if it hangs")
     if len(members) > 1:
         are, they, them, hung = ("are", "they", "them", "those that hang")
-        error = "" if view.is_from_member else error  # the console has it in the row of each
-    merged = tuple(each.name for each in members)
-    if may_have_quorum_elsewhere(view):  # `_minority` has the remedy
-        return Finding(Level.ATTENTION, f"{names} {are} unreachable from here{error}.", "", "", names, merged=merged)
     if commands.is_remote:
         remedy = (
             f"If {they} {are} running, repair the network to {them}, or restart {hung}. Otherwise start {them}"
@@ -610,8 +636,8 @@ def _down_or_partitioned(view: ClusterView, members: Sequence[MemberView], comma
         )
     else:
         remedy = _ask_supervisor(members)
-    text = f"{names} {are} down or partitioned{error}."
-    return Finding(Level.ATTENTION, text, remedy, commands.check(), names, is_there=True, merged=merged)
+    text = f"{names} {are} down or partitioned{_errors(view, members)}."
+    yield Finding(Level.ATTENTION, text, remedy, commands.check(), names, is_there=True, merged=merged)
 
 
 def _on_hosts(members: Sequence[MemberView], commands: Commands) -> str:

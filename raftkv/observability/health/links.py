@@ -31,7 +31,7 @@ class LinkReport(NamedTuple):
     source: MemberView
     target: MemberView
     state: str
-    """As the source reports it."""
+    """Unknown if the source has not reported its links."""
     round_trip_s: float | None = None
     """The median: of the last seconds for raftkv, since startup for etcd."""
     fault: str = ""
@@ -52,6 +52,11 @@ def link_between(source: MemberView, target: MemberView) -> LinkReport:
     if not active:
         return LinkReport(source, target, UNKNOWN if active is None else DOWN)
     peer = pages.peer(target.id)
+    # A connection that drops packets stays open for seconds. Only the target knows whether anything still arrives on
+    # it. If it does not say, its own silence counts.
+    at_target = target.pages.peer(source.id) if target.pages is not None else {}
+    if at_target.get("is_silent", peer.get("is_silent")) is True:
+        return LinkReport(source, target, DOWN)
     trip_s = peer.get("mean_rtt_s")
     if not isinstance(trip_s, float):
         trip_s = pages.metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.5, 1, To=target_id)
@@ -91,7 +96,7 @@ def is_replicating(view: ClusterView, member: MemberView) -> bool:
     """Whether it is, or is connected to, a leader that has responded and that a majority confirms.
 
     Otherwise it may lack writes that no report in this view knows of. The links alone do not show that, because one
-    that drops packets counts as up for a few seconds.
+    that drops packets counts as up for a moment.
     """
 
     def follows(each: MemberView) -> bool:
@@ -158,7 +163,7 @@ def _graph(view: ClusterView, members: Collection[MemberView], *, assume_up: boo
 
 
 def _inferred_state(view: ClusterView, source: MemberView, target: MemberView) -> str:
-    """A member without a leader receives nothing from it, even if the connection is open."""
-    if source.id == view.leader_id and target.report is not None and not target.report.status.leader:
+    """A member that does not know of the leader receives nothing from it, even if the connection is open."""
+    if source.id == view.leader_id and target.report is not None and target.report.status.leader != source.id:
         return DOWN
     return link_between(source, target).state

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.display.units import milliseconds
 from raftkv.observability.health.conditions import NotServing, explain, why_not_serving
 from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Expiry, Outage
 
@@ -176,6 +177,14 @@ def sync_mean_s(member: MemberView) -> float | None:
     return total_s / count if total_s and count else None
 
 
+def fsync_text(member: MemberView) -> str:
+    """What `raftkv status` and the console show, such as `p99 5.0 ms`. Empty before the first fsync."""
+    for name, seconds in (("p99", latest_sync_p99_s(member)), ("mean", sync_mean_s(member))):
+        if seconds is not None:
+            return f"{name} {milliseconds(seconds)}"
+    return ""
+
+
 def round_trip_s(member: MemberView, connected_for_s: float = 0.0) -> float | None:
     """The median to the farthest peer: of the last seconds for raftkv, since startup for etcd.
 
@@ -190,6 +199,8 @@ def round_trip_s(member: MemberView, connected_for_s: float = 0.0) -> float | No
     trips = []
     for peer in peers:
         match peer:
+            case {"is_silent": True}:
+                pass
             case {"connected_for_s": int(age_s) | float(age_s)} if age_s < connected_for_s:
                 pass
             case {"mean_rtt_s": int(trip_s) | float(trip_s)}:

@@ -62,6 +62,8 @@ class Report(NamedTuple):
     """Why the login failed. If set, the other fields come from `pages`."""
     events: Sequence[peer_pb2.WitnessedEvent] = ()
     """Only in a report to a peer."""
+    received_s: float = 0.0
+    """Monotonic time."""
 
     @property
     def cluster_id(self) -> int:
@@ -104,7 +106,7 @@ class MemberView(NamedTuple):
     error: str
     """Why there is no report."""
     is_connected: bool
-    """A peer is connected to it."""
+    """A peer has a working link to it."""
     outage: Outage = Outage.OTHER
     by_peers: Mapping[str, str] = {}
     """Without a report: the conditions for which it has told its peers that it does not serve."""

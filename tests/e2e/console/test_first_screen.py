@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-MEASURED = re.compile(r"[\d.]+ m?s\n(recent p99|mean of [\d,]+)\s+[\d.]+ m?s\nfarthest peer")
+MEASURED = re.compile(r"(p99|mean) [\d.]+ ms\s+[\d.]+ m?s\nfarthest peer")
 """The WAL fsync and the round trip in a member's row."""
 _OUT_OF_SIGHT = """
     return ['[role=status]', '.links svg', '.members table'].filter((selector) => {

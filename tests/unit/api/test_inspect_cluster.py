@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable
 from functools import partial
 from math import inf, nan
@@ -14,6 +15,7 @@ import pytest
 from raftkv.api.inspect import cluster as module
 from raftkv.api.inspect.cluster import ClusterCheck
 from raftkv.api.inspect.relay import TIMEOUT_S, Relay
+from raftkv.observability.health.readings import FSYNC
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.timeline.events import MAX_PER_KIND, Events
@@ -96,7 +98,8 @@ def test_concurrent_callers_share_one_query(check: ClusterCheck, link: FakeLink)
 @pytest.mark.parametrize(
     ("respond", "error"),
     [
-        ((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), "context deadline exceeded"),
+        ((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), "it does not respond"),
+        ((Code.CANCELLED, "grpc: the client connection is closing"), "it does not respond"),
         ((Code.OK, "", b"\xff"), "its response cannot be decoded"),
     ],
 )
@@ -105,6 +108,27 @@ def test_peer_failure_is_reported(respond: tuple[Any, ...], error: str, check: C
     link.respond(*respond)
     assert response_of(call).members[1].error.startswith(error)
     assert response_of(call).verdict != "healthy"
+
+
+def test_a_report_is_not_older_than_a_second_when_it_is_shown(
+    check: ClusterCheck, link: FakeLink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(now=100.0)
+    monkeypatch.setattr(time, "monotonic", lambda: clock.now)
+    call = query(check)
+    clock.now += TIMEOUT_S
+    stepped_down = rpc_pb2.StatusResponse(header=status_of(OWN).header)
+    monkeypatch.setattr(module, "status_response", lambda _context: raw(stepped_down))
+    link.respond(Code.DEADLINE_EXCEEDED)
+    assert [each.state for each in response_of(call).members] == ["no leader", "unreachable"]
+    assert not link.requests, "the silent member is not waited for twice"
+
+    clock.now += 2
+    query(check)
+    clock.now += 0.75
+    link.respond(response=report_of(OTHER))
+    clock.now += 0.75
+    assert not query(check).replies, "the response is young, but the local report in it is not"
 
 
 def test_the_console_shows_settings_that_differ(check: ClusterCheck, link: FakeLink) -> None:
@@ -172,6 +196,28 @@ def test_internal_error_fails_only_the_waiting_calls(
     later = query(check)
     link.respond(response=report_of(OTHER))
     assert response_of(later).members
+
+
+def test_a_failing_local_report_does_not_block_later_calls(
+    check: ClusterCheck, link: FakeLink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(module, "describe", lambda _node: 1 / 0)
+        assert "division by zero" in query(check).failure[1]
+    later = query(check)
+    link.respond(response=report_of(OTHER))
+    assert response_of(later).members
+
+
+@pytest.mark.parametrize(("recent_s", "text"), [(0.02, "p99 20.0 ms"), (None, "mean 8.0 ms")])
+def test_fsync_latency_is_sent_as_status_shows_it(
+    recent_s: float | None, text: str, check: ClusterCheck, link: FakeLink
+) -> None:
+    call = query(check)
+    metrics = f"{FSYNC}_sum 0.08\n{FSYNC}_count 10\n"
+    more = peer_pb2.ReportResponse(page=json.dumps({"recent_sync_p99_s": recent_s}), metrics=metrics)
+    link.respond(response=report_of(OTHER) + raw(more))
+    assert [each.fsync for each in response_of(call).members] == ["", text]
 
 
 @pytest.mark.parametrize(("seconds", "wait_s"), [(2.0, TIMEOUT_S + 2), (nan, TIMEOUT_S), (inf, TIMEOUT_S)])

@@ -83,6 +83,7 @@ def node(**status: Any) -> Any:
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
         peer_manager=SimpleNamespace(links=links, instance_id=0xFEED),
+        peer_service=SimpleNamespace(hears_from=OTHER.__eq__, has_heard_since=lambda _id, since_s: since_s <= 100.0),
         named_members=SimpleNamespace(apart=[]),
         split_cluster=SimpleNamespace(witnesses=list),
         samples=SimpleNamespace(recent_sync_p99_s=lambda: 0.004),
@@ -172,6 +173,7 @@ def test_page_of_a_leader() -> None:
         "version": "0.1.0",
         "console_url": "http://m2:2379/console",
         "connected_for_s": 10.5,
+        "is_silent": False,
         "rtt_s": 0.000432,
         "mean_rtt_s": 0.0005,
         "fault": "unstable",
@@ -196,6 +198,14 @@ def test_disconnected_peer_has_no_round_trip_time() -> None:
     away = fetch(node())[1]["peers"][1]
     assert (away["name"], away["connected_for_s"], away["rtt_s"], away["mean_rtt_s"]) == ("", None, None, None)
     assert away["progress"] is None
+
+
+def test_only_a_peer_with_an_open_connection_is_silent() -> None:
+    """One that cannot connect to this member may still receive from it."""
+    member = node()
+    member.now = lambda: 103.0
+    member.peer_manager.links[0].not_serving = {"starting": "this member is starting"}
+    assert [(each["is_silent"], each["not_serving"]) for each in fetch(member)[1]["peers"]] == [(True, {}), (False, {})]
 
 
 def test_a_follower_without_a_leader() -> None:

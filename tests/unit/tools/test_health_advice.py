@@ -79,4 +79,6 @@ def test_only_the_stopped_member_is_to_be_started(supervisor: str, start: str, o
 
 def test_a_console_does_not_blame_the_client_address_for_a_cut_link() -> None:
     found = advice(without_a_stopped_member()["cut, console at one end"], "systemd:raftkv")
-    assert "the link to it" in only([each for each in found if each.member == "n3"]).remedy
+    assert only(found).text == "Links between running members are down: n2 cannot reach n3."
+    found = advice(view(healthy(1), healthy(2), down(3, is_connected=True), is_from_member=True), "systemd:raftkv")
+    assert "the link to it" in only(found).remedy

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftkv.cli.status.report import print_table
+from raftkv.observability.health import collector
 from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import findings
+from raftkv.observability.health.readings import is_up
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import ClusterView, Outage
-from tests.support.health_views import NOW_S, down, healthy, view
+from raftkv.observability.health.view import ClusterView, Outage, Report, Unreachable
+from tests.support.health_views import NOW_S, down, healthy, only, view
 
 
 def status(of: ClusterView) -> dict[str, Any]:
@@ -102,8 +105,66 @@ def test_members_that_fail_alike_share_a_finding() -> None:
     for part in ("start them on 10.0.0.4, 10.0.0.5", "`raftkv member replace n4 ", "`raftkv member replace n5 "):
         assert part in found["remedy"]
 
-    unlike = status(view(*majority, down(4), down(5)._replace(error="timed out"), is_from_member=True))
-    assert [each["member"] for each in unlike["findings"]] == ["n4", "n5"]
+    timed_out = [down(each)._replace(error=f"n{each}:2379 timed out", outage=Outage.OTHER) for each in (4, 5)]
+    text = only(findings(view(*majority, *timed_out), NOW_S, Caller())).text
+    assert text == "n4, n5 are down or partitioned: n4:2379 timed out; n5:2379 timed out."
+
+
+@pytest.mark.parametrize(
+    ("cluster", "text"),
+    [
+        pytest.param(
+            view(healthy(1), healthy(2), healthy(3), healthy(4, leader=0), healthy(5, leader=0)),
+            "n4, n5 have no leader, but other members do. They are partitioned from the leader.",
+            id="the links are not down yet",
+        ),
+        pytest.param(
+            with_cuts(3, "12 13 21 31"),
+            "The leader cannot reach a majority. The network is partitioned: n2, n3 | n1.",
+            id="the leader has not stepped down yet",
+        ),
+        pytest.param(
+            view(down(1), *(healthy(each, cannot_reach=(1,)) for each in (2, 3)), leader=0, is_from_member=True),
+            "There is no leader, although enough members are up. n1 is down or partitioned.",
+            id="the majority has not elected one yet",
+        ),
+        pytest.param(
+            view(healthy(1, cannot_reach=(3,)), healthy(2, cannot_reach=(3,)), healthy(3, raftAppliedIndex=100)),
+            "The network is partitioned: n1, n2 | n3.",
+            id="the minority falls behind",
+        ),
+    ],
+)
+def test_a_partition_is_one_finding_in_each_phase(cluster: ClusterView, text: str) -> None:
+    assert only(findings(cluster, NOW_S, Caller())).text == text
+
+
+def test_a_silent_connection_is_down_only_in_its_own_direction() -> None:
+    """n3 runs a release that does not report silence, so its own silence counts."""
+    first = healthy(1, page={"peers": [{"id": each, "is_silent": True, "mean_rtt_s": 0.2} for each in "23"]})
+    second = healthy(2, page={"peers": [{"id": each, "is_silent": False} for each in "13"]})
+    found = status(view(first, second, healthy(3)))
+    assert [each["from"] + each["to"] for each in found["links"] if each["state"] == "down"] == ["n1n3", "n2n1", "n3n1"]
+    assert found["members"][0]["round_trip_s"] is None
+
+
+def test_reports_are_renewed_after_waiting_for_a_silent_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    """n1 was the leader when it was paused. Only a tunnel leads to n2."""
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr(collector, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    fetched = []
+
+    def fetch(endpoint: str) -> Report | Unreachable:
+        fetched.append(endpoint)
+        if endpoint != "tunnel":
+            clock.now = 3.0
+            return Unreachable(endpoint, "timed out")
+        member = healthy(2, leader=2, page={"peers": [{"id": "1", "is_silent": True}]}) if clock.now else healthy(2)
+        return member.report._replace(members=tuple(healthy(each).info for each in (1, 2, 3)))
+
+    found = collector.collect(SimpleNamespace(fetch=fetch, endpoints_of=lambda member: [member.name]), ["tunnel"])
+    assert (found.leader_id, [is_up(each) for each in found.members]) == (2, [False, True, True])
+    assert sorted(fetched) == ["n1", "n3", "tunnel", "tunnel"]
 
 
 @pytest.mark.parametrize("fault", ["unstable", "congested"])

@@ -1,10 +1,8 @@
 // The members on the overview: one row each beside the diagram, and a table of details further down.
 
-import { latest } from "./chart.js";
-import { metric, nameOf, state } from "./cluster.js";
+import { nameOf, state } from "./cluster.js";
 import { bar, h, table } from "./dom.js";
 import { diagram } from "./links.js";
-import { points } from "./samples.js";
 import { ago, duration, milliseconds, size, integer, timestamp, withoutPaths } from "./text.js";
 
 const STATES = {
@@ -20,11 +18,10 @@ const STATES = {
   "not started": ["Not started", "since it was added"],
 };
 const STALLED = ["Disk stalled", "cannot apply changes"];
-const FSYNC = "etcd_disk_wal_fsync_duration_seconds";
 // `cell` returns a value, and a note that says what kind of value it is.
 const COLUMNS = [
   { title: "Apply lag", cell: lag, explanation: "Committed entries that this member has not applied yet" },
-  { title: "WAL fsync", cell: fsync, explanation: "Every write waits for it. Below 10 ms is good. Without recent writes: the mean since the member started" },
+  { title: "WAL fsync", cell: fsync, explanation: "Every write waits for it. The p99 of the last 15 seconds with writes, or else the mean since the member started. With the default election timeout, a p99 of 0.5 s needs attention" },
   { title: "Round trip", cell: roundTrip, explanation: "The recent median, to the farthest connected peer", needsPeers: true },
   { title: "Store", cell: store, explanation: "At the quota, the cluster rejects puts" },
 ];
@@ -41,7 +38,7 @@ export function memberSection(response) {
       h("td", { class: "state" }, member.is_disk_stalled ? noted(`${title}. ${STALLED[0]}`, STALLED[1]) : noted(title, note)),
       member.error
         ? h("td", { class: "quiet error", colspan: columns.length }, `No data: ${withoutPaths(member.error)}`)
-        : columns.map(({ cell }) => h("td", { class: "number" }, noted(...cell(member, Number(response.time))))));
+        : columns.map(({ cell }) => h("td", { class: "number" }, noted(...cell(member)))));
   };
   return [
     diagram(response),
@@ -66,11 +63,8 @@ function lag(member) {
   return [h("span", { class: "doubtful" }, behind ? `≥ ${entries}` : "unknown"), "may lack writes"];
 }
 
-function fsync(member, now) {
-  const recent = latest(points(member, "sync_p99_s"), now);
-  if (recent) return [milliseconds(recent), "recent p99"];
-  const [sum, count] = [metric(member, `${FSYNC}_sum`), metric(member, `${FSYNC}_count`)];
-  return sum && count ? [milliseconds(sum / count), `mean of ${integer(count)}`] : ["none yet"];
+function fsync(member) {
+  return [member.fsync ?? "none yet"];
 }
 
 function roundTrip(member) {

@@ -82,8 +82,7 @@ function fact(number, name, link) {
 }
 
 function findings(all) {
-  const found = all.filter((each) => each.remedy || each.command); // the others only repeat a member's row
-  return found.length > 0 && h("ul", { class: "card findings" }, found.map((each) =>
+  return all.length > 0 && h("ul", { class: "card findings" }, all.map((each) =>
     h("li", { class: each.level }, h("strong", null, withCode(each.text)), " ", withCode(withoutPaths(each.remedy)),
       each.command && h("div", { class: "command" },
         each.is_there ? `Run on the host of ${each.member}: ` : "Run: ", h("code", null, each.command), copyButton(each.command)))));
