@@ -71,7 +71,7 @@ class ClusterResponse(_message.Message):
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaState]: ...
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___TimelineEvent]:
-        """At most 100 events that the responding members have witnessed since they started, the newest first."""
+        """The recent events that the responding members know, the newest first."""
 
     @_builtins.property
     def links(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkState]:
@@ -142,7 +142,7 @@ class TimelineEvent(_message.Message):
     time: _builtins.float
     """Unix time in seconds."""
     kind: _builtins.str
-    """Such as election, membership, alarm, snapshot, repair, conversion, defragmentation or start."""
+    """Such as election, link, membership, alarm, snapshot, repair, conversion, defragmentation, start or stop."""
     text: _builtins.str
     """A sentence."""
     def __init__(

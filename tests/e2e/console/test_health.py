@@ -47,3 +47,20 @@ def test_fsync_latency_is_that_of_status(browser: Browser, cluster: Cluster, cli
     wait_until("both show the same after the last write", lambda: [each.strip() for each in shown()] == printed())
     explanation = browser.driver.execute_script("return document.querySelectorAll('.members thead th')[3].title")
     assert f"a p99 of {SLOW_SYNC_S} s needs attention" in explanation
+
+
+def test_a_verdict_is_marked_while_the_next_is_overdue(browser: Browser, cluster: Cluster) -> None:
+    def is_marked() -> bool:
+        script = "return getComputedStyle(document.querySelector('main .verdict h1'), '::before').content"
+        return "Last known state" in browser.driver.execute_script(script)
+
+    browser.open(cluster.members[0].endpoint)
+    browser.wait_for("orders all writes")
+    browser.driver.execute_script(
+        "const realFetch = window.fetch;"
+        "const held = new Promise((done) => { window.letGo = done; });"
+        "window.fetch = (url, options) => held.then(() => realFetch(url, options));"
+    )
+    wait_until("it is marked", is_marked)
+    browser.driver.execute_script("letGo()")
+    wait_until("it is current again", lambda: not is_marked())

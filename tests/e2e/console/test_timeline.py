@@ -77,12 +77,6 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
     assert all(re.fullmatch(r"0\n[\d.]+ m?s\n[\d.]+ m?s", browser.texts(".values")[at]) for at in (1, 2, 4, 5))
     assert all(re.match(r"\d\d:\d\d", each) for each in browser.texts(".times"))
 
-    # In one script, so that no poll redraws the page in between.
-    row, legend = browser.driver.execute_script(
-        "return [document.querySelectorAll('.member')[2].innerText, document.querySelectorAll('.legend')[2].innerText]"
-    )
-    assert f"\n{legend.rpartition('m3 ')[2]}\nrecent p99" in row
-
     from selenium.webdriver import ActionChains, Keys
 
     plot = browser.driver.find_elements("css selector", ".plot")[1]

@@ -9,7 +9,7 @@ const RECENT_S = 15;
 const MIN_LINE = 0.02; // a line over a smaller share of the time axis is too short to notice
 
 // The last value that was measured shortly before `now`, or undefined. points: Map(time -> value).
-export const latest = (points, now) => [...points].findLast(([time]) => time > now - RECENT_S)?.[1];
+const latest = (points, now) => [...points].findLast(([time]) => time > now - RECENT_S)?.[1];
 
 // `format` turns a value into text. `least`: the lowest top of the value axis. `select(time)` is called with the moment
 // that the user points at, or with null.

@@ -5,6 +5,8 @@ import { hex } from "./text.js";
 
 const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 10_000; // a hung member keeps its connections open
+// The member waits longer than this for a peer that has just gone silent. Meanwhile its last verdict is in doubt.
+const OVERDUE_MS = 1500;
 
 // `others`: the names and URLs of the other members' consoles. `respondedAt`: when this member last responded.
 export const state = { response: null, error: null, others: [], hasLeader: true, respondedAt: 0 };
@@ -33,8 +35,11 @@ async function readMemberPage() {
 async function poll() {
   const number = ++latestRequest;
   if (!document.hidden) {
+    const overdue = setTimeout(() => document.body.classList.add("overdue"), OVERDUE_MS);
     const [{ value, reason }] = await Promise.allSettled([call("inspect/cluster", {}, AbortSignal.timeout(TIMEOUT_MS)), readMemberPage()]);
+    clearTimeout(overdue);
     if (number !== latestRequest) return; // refresh() has sent a newer request
+    document.body.classList.remove("overdue");
     state.response = value ?? state.response;
     state.error = reason ?? null;
     if (!(state.error instanceof Unreachable)) state.respondedAt = Date.now() / 1000;

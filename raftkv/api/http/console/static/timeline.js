@@ -12,7 +12,7 @@ const LATENCY = { format: milliseconds, least: 0.002 };
 const MEASURES = {
   writes_per_s: { ...RATE, title: "Writes per second", explanation: "Keys put or deleted in the cluster." },
   write_p99_s: { ...LATENCY, title: "Write latency, p99", explanation: "From arrival until applied or timed out." },
-  sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it. Below 10 ms is good." },
+  sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it. Each point covers five seconds." },
   reads_per_s: { ...RATE, title: "Reads per second", explanation: "By the member that served them." },
   read_p99_s: { ...LATENCY, title: "Read latency, p99", explanation: "The wait for the leader to confirm a read.", needsPeers: true },
   round_trip_s: { ...LATENCY, title: "Round trip", explanation: "The recent median, to the farthest peer.", needsPeers: true },
