@@ -208,7 +208,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Inspect/Watchers": inspect_row(inspect_pb2.WatchersRequest),
         "raftkvpb.Inspect/Requests": inspect_row(inspect_pb2.RequestsRequest),
         "raftkvpb.Inspect/Authors": inspect_row(inspect_pb2.AuthorsRequest),
-        # Clients send `hasleader` with a linearizable request, to move on at once. The console never sends it.
+        # Clients send `hasleader` with a linearizable request, to move on at once.
         "raftkvpb.Inspect/Children": inspect_row(inspect_pb2.ChildrenRequest, Access.IDENTITY)._replace(
             wants_leader=True
         ),

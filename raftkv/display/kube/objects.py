@@ -18,13 +18,15 @@ if TYPE_CHECKING:
 
 _PROTOBUF: Final = b"k8s\x00"
 _ENCRYPTED: Final = b"k8s:enc:"
+_REGISTRY_SECRETS: Final = b"/registry/secrets/"
+"""Only Kubernetes writes here."""
 _SECRETS: Final = b"/secrets/"
-"""Part of the key of every Secret, and of many other keys."""
+"""Part of the key of every Secret, also with another --etcd-prefix, and of many other keys."""
 _SIGNS_OF_A_SECRET: Final = (
-    re.compile(rb'\x12\x06Secret|"kind"\s*:\s*"Secret"|[Dd]kind[Ff]Secret'),
-    re.compile(rb'\Ak8s\x00|"apiVersion"\s*:\s*"v1"|[Jj]apiVersion[Bb]v1'),
+    re.compile(rb'\x12\x06Secret|"kind"\s*:\s*"Secret"|[Dd]kind[Ff]Secret|(?m:^kind: Secret\r?$)'),
+    re.compile(rb'\Ak8s\x00|"apiVersion"\s*:\s*"v1"|[Jj]apiVersion[Bb]v1|(?m:^apiVersion: v1\r?$)'),
 )
-"""Its kind and its version, each in protobuf, JSON and CBOR."""
+"""Its kind and its version, each in protobuf, JSON, CBOR and YAML."""
 _MAX_GROWTH: Final = 20
 """Paths repeat the names above them. Those of real objects are two or three times as long as their tree."""
 
@@ -38,13 +40,14 @@ def stored_object(key: bytes, value: bytes, mask: Mask) -> dict[str, Any] | None
         if found is not None:
             _check_depth(found)
             return _with_readable_managers(found)
-        if _SECRETS not in key:
+        is_other_json = value.startswith(b"{") and b"Secret" not in value
+        if _SECRETS not in key or (is_other_json and not key.startswith(_REGISTRY_SECRETS)):
             return None
     except (DecodeError, ValueError, RecursionError):
         pass
     # Two of the three signs are enough, because one may be corrupt or cut off.
     signs = (_SECRETS in key) + sum(sign.search(value) is not None for sign in _SIGNS_OF_A_SECRET)
-    return mask.unreadable(value) if signs >= 2 else None
+    return mask.unreadable(value) if signs >= 2 or key.startswith(_REGISTRY_SECRETS) else None
 
 
 def last_manager(value: bytes) -> str:

@@ -194,12 +194,23 @@ def test_an_odd_secret_is_masked_under_any_key(value: bytes) -> None:
     assert_masked(b"copy", value)
 
 
+@pytest.mark.parametrize("key", [SECRET_KEY, b"/kubernetes.io/secrets/default/web"])
+def test_a_secret_in_yaml_is_masked(key: bytes) -> None:
+    assert_masked(key, b"apiVersion: v1\ndata:\n  password: horse\nkind: Secret\n")
+
+
+@pytest.mark.parametrize("value", [b"horse", b'{"data":{"password":"horse"}}'])
+def test_whatever_is_among_the_secrets_of_the_registry_is_masked(value: bytes) -> None:
+    assert_masked(SECRET_KEY, value)
+
+
 @pytest.mark.parametrize(
     ("key", "value", "expected"),
     [
         (b"app/secrets/db", b"horse", "horse"),
-        (SECRET_KEY, b'{"kind":"horse"}', '{\n  "kind": "horse"\n}'),
-        (SECRET_KEY, b'{"data":"horse', '{"data":"horse'),
+        (b"app/secrets/db", b'{"kind":"horse"}', '{\n  "kind": "horse"\n}'),
+        (b"app/secrets/db", b'{"apiVersion":"v1","colour":"horse"}', '"colour": "horse"'),
+        (b"app/secrets/db", b'{"data":"horse', '{"data":"horse'),
         (b"/registry/configmaps/secrets/web", stored("ConfigMap", data={"p": "horse"}), "p: horse"),
         (b"app/config", b'{"ref":{"apiVersion":"v1","kind":"Secret","name":"horse"}}', '"name": "horse"'),
         (SECRET_KEY, stored("Secret", type="Opaque"), "type: Opaque"),

@@ -18,6 +18,17 @@ def log_in(browser: Browser, name: str) -> None:
     browser.fill("Password", "secret\n")
 
 
+def test_a_rate_limit_is_not_taken_for_a_lost_quorum(browser: Browser, cluster: Cluster) -> None:
+    browser.open(cluster.members[0].endpoint)
+    browser.driver.execute_script(
+        "const realFetch = window.fetch;"
+        "window.fetch = async (url, options) => (options.body?.includes('linearizable')"
+        "  ? Response.json({ code: 8, message: 'too many requests' }, { status: 429 }) : realFetch(url, options));"
+    )
+    browser.go(url_of("absent"))
+    assert MARK not in browser.wait_for("too many requests")
+
+
 def test_a_user_at_an_isolated_member_is_warned(browser: Browser) -> None:
     with Cluster(3, auth=True) as cluster:
         with cluster.client(timeout=PATIENCE_S) as root:

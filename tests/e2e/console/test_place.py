@@ -59,7 +59,7 @@ def test_a_selected_revision_is_marked_shown_and_linked(browser: Browser, member
 
     for revision, text in (
         (99999, "future revision"),
-        ("x", "cannot be shown"),
+        (-5, "cannot be shown"),
         (1, "compacted"),
         (revisions[0] - 1, "did not exist then"),
     ):
@@ -93,6 +93,9 @@ def test_back_keeps_the_position_in_a_long_list(browser: Browser, member: Server
     browser.open(member.endpoint, url_of("list/"))
     browser.click("Show more")
     browser.wait_for("700 entries")
+    browser.click("Largest first")
+    browser.click("By name")
+    browser.wait_for("700 entries", without="The largest")
     browser.driver.execute_script("document.querySelector('tbody tr:nth-child(651)').scrollIntoView({block: 'center'})")
     browser.click("650")
     browser.wait_for("650 B, version 1")
@@ -126,6 +129,12 @@ def test_the_editor_keeps_a_draft_and_confirms_a_save(browser: Browser, member: 
     assert value_of(browser, "textarea") == "mine"
     browser.click("Discard changes")
     wait_until("the current value is loaded", lambda: value_of(browser, "textarea") == "theirs")
+    browser.wait_for("version 3")
+
+    browser.fill("New value", "sent before")  # as after a save whose response was lost
+    writer.put("motto", "sent before")
+    browser.click("Save")
+    browser.wait_for("The key already has this value.", "version 4", without="unsaved changes")
 
 
 def test_a_new_key_does_not_replace_another(browser: Browser, member: Server, writer: Client) -> None:

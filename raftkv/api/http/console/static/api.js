@@ -56,6 +56,7 @@ export async function call(path, body, signal, metadata) {
   const sentAway = response.status === 503 && /^there is no connection available: (.+)/.exec(result.message);
   if (sentAway && path === "inspect/cluster") throw new Unreachable(`not serving: ${sentAway[1]}`);
   if (sentAway) throw new ApiError(14, `Open another member's console: ${sentAway[1]}.`);
+  if (result.message?.endsWith("not supported for learner")) throw new ApiError(9, "This member is a learner. Open a voting member's console for this.");
   if (!response.ok) throw new ApiError(result.code ?? 2, result.message ?? result.error ?? text);
   return result;
 }

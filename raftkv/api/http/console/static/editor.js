@@ -1,6 +1,6 @@
 // Creates, changes and deletes a key. Only where the operator allows it: --console=read-write.
 
-import { call, decode, encode, NEEDS_LEADER } from "./api.js";
+import { call, decode, encode, userName, NEEDS_LEADER } from "./api.js";
 import { h, show } from "./dom.js";
 import { coloured, indented, isJson, jsonError, looksLikeJson } from "./json.js";
 import { keyLink, path } from "./place.js";
@@ -9,16 +9,18 @@ import { bytesOf, inert, integer, textOf, visible } from "./text.js";
 // The editor highlights the whole text again at every keystroke.
 const MAX_HIGHLIGHTED = 20_000;
 
-// By path: the editors with unsaved changes, which outlive their views.
-const drafts = new Map();
+// By user and path. An editor outlives its view if that is only drawn again, or if it has unsaved changes.
+const editors = new Map();
 // The confirmation of a save under another name, which that key's editor shows.
 let handedOver = "";
 
-// The element sends the event "saved" after each change. `isNew`: `key` is only how the name of a new key begins.
+export const forgetSavedEditors = () => editors.forEach((each, place) => each.isDraft() || editors.delete(place));
+
+// The element sends the event "reload" when the key may have changed. `isNew`: `key` only begins the name of a new key.
 export function editor(key, isNew = false) {
-  const [place, confirmed] = [path(), handedOver];
+  const [place, confirmed] = [JSON.stringify([userName(), path()]), handedOver];
   handedOver = "";
-  if (drafts.has(place)) return drafts.get(place);
+  if (editors.has(place)) return editors.get(place).resume();
 
   // Disabled until the current value has loaded, because it would overwrite any input.
   const text = h("textarea", { rows: 14, spellcheck: "false", "aria-label": "New value", disabled: true });
@@ -47,13 +49,10 @@ export function editor(key, isNew = false) {
   text.addEventListener("scroll", followScroll);
 
   const unsaved = h("span", { class: "quiet", hidden: true }, " – unsaved changes");
-  const setDraft = (isDraft) => {
-    if (isDraft) drafts.set(place, element);
-    else drafts.delete(place);
-    unsaved.hidden = !isDraft;
-  };
+  const isDraft = () => !unsaved.hidden;
+  const reloadView = () => element.dispatchEvent(new Event("reload", { bubbles: true }));
   const onInput = () => {
-    setDraft(true);
+    unsaved.hidden = false;
     show(message);
     checkSyntax();
   };
@@ -82,63 +81,67 @@ export function editor(key, isNew = false) {
   };
   const discard = () => {
     name.value = oldName;
-    setDraft(false);
+    unsaved.hidden = true;
     show(message);
     load();
+    reloadView();
   };
 
-  // Runs `request` if the key is still at `revision`. Resolves to the new revision, or else shows why not.
-  const change = async (target, revision, request) => {
+  // Puts `value`, or deletes the key if that is null, unless the key has changed since `revision`.
+  const change = async (target, revision, value) => {
+    const [only, focused] = [{ key: encode(target) }, document.activeElement];
     fields.disabled = true;
     show(message, "Saving …");
     try {
-      const compare = [{ key: encode(target), target: "MOD", result: "EQUAL", mod_revision: revision }];
-      const response = await call("kv/txn", { compare, success: [request] }, undefined, NEEDS_LEADER);
-      if (response.succeeded) return response.header.revision;
-      show(message, revision === "0"
-        ? ["Not saved: the key ", h("a", { href: keyLink(target) }, visible(target)), " already exists. Choose another name, or edit that key."]
-        : "Not saved: another client has changed the key meanwhile. Discard changes loads its current value.");
+      const { header, succeeded, responses } = await call("kv/txn", {
+        compare: [{ ...only, target: "MOD", result: "EQUAL", mod_revision: revision }],
+        success: [value === null ? { request_delete_range: only } : { request_put: { ...only, value, ignore_lease: revision !== "0" } }],
+        failure: [{ request_range: only }],
+      }, undefined, NEEDS_LEADER);
+      const found = responses[0].response_range?.kvs?.[0] ?? null;
+      if (succeeded && value === null) done(target, null, `Deleted at revision ${integer(header.revision)}.`);
+      else if (succeeded) done(target, { value, mod_revision: header.revision }, `Saved as revision ${integer(header.revision)}.`);
+      // An earlier attempt may have succeeded although its response was lost.
+      else if ((found && (found.value ?? "")) === value) done(target, found, found ? "The key already has this value." : "The key is already deleted.");
+      else if (revision === "0") show(message, "Not saved: the key ", h("a", { href: keyLink(target) }, visible(target)), " already exists. Choose another name, or edit that key.");
+      else show(message, "Not saved: another client has changed the key meanwhile. Discard changes loads its current value.");
     } catch (failure) {
       const mayBeDone = failure.isUnavailable && !failure.message.endsWith("no leader");
       show(message, mayBeDone ? "It is unknown whether this was saved: " : "Not saved: ", failure.message);
-    } finally {
-      fields.disabled = false;
     }
+    fields.disabled = false;
+    if (document.activeElement === document.body) focused.focus({ preventScroll: true });
   };
   const done = (target, stored, confirmation) => {
-    setDraft(false);
+    unsaved.hidden = true;
     if (isNew || target !== key) {
       if (!element.isConnected) return; // the user has moved on
       handedOver = confirmation;
     } else {
       fill(stored);
       show(message, confirmation);
-      element.dispatchEvent(new Event("saved", { bubbles: true }));
+      reloadView();
     }
     if (element.isConnected) location.hash = keyLink(target);
   };
-  const put = async () => {
+  const put = () => {
     if (wasJson && jsonError(text.value) && !confirm("The value is no longer valid JSON. Save it anyway?")) return;
     const target = name.value === oldName ? key : bytesOf(name.value);
-    const revision = (target === key && known?.mod_revision) || "0";
-    const value = encode(bytesOf(text.value.replaceAll("\n", lineEnd)));
-    const saved = await change(target, revision, { request_put: { key: encode(target), value, ignore_lease: revision !== "0" } });
-    if (saved) done(target, { value, mod_revision: saved }, `Saved as revision ${integer(saved)}.`);
+    change(target, (target === key && known?.mod_revision) || "0", encode(bytesOf(text.value.replaceAll("\n", lineEnd))));
   };
-  const remove = async () => {
-    if (!confirm(`Delete ${visible(key)}?`)) return;
-    const deleted = await change(key, known.mod_revision, { request_delete_range: { key: encode(key) } });
-    if (deleted) done(key, null, `Deleted at revision ${integer(deleted)}.`);
-  };
+  const remove = () => confirm(`Delete ${visible(key)}?`) && change(key, known.mod_revision, null);
 
   const save = h("button", { type: "button", onclick: put, disabled: true }, "Save");
   const deleteButton = h("button", { type: "button", class: "danger", onclick: remove, hidden: true }, "Delete");
   const fields = h("fieldset", { oninput: onInput },
     name, h("div", { class: "editor" }, colours, text),
     h("p", { class: "tools" }, save, h("button", { type: "button", onclick: discard }, "Discard changes"), format, deleteButton, syntax));
-  const element = h("div", null,
-    h("details", { class: "card", ontoggle: (event) => event.target.open && (text.disabled || unsaved.hidden) && load() },
-      h("summary", null, isNew ? "New key" : "Edit", unsaved), fields),
-    message);
+  const resume = () => {
+    if (card.open && (text.disabled || !isDraft())) load();
+    return element;
+  };
+  const card = h("details", { class: "card", ontoggle: resume }, h("summary", null, isNew ? "New key" : "Edit", unsaved), fields);
+  const element = h("div", null, card, message);
+  editors.set(place, { isDraft, resume });
   return element;
 }

@@ -83,7 +83,6 @@ export function listing(prefix, signal, fail, { page, label, empty }) {
   // After Back, it loads as many pages as were open.
   const load = (entries) => run(more, "Loading …", async () => {
     do await loadPage(); while (next && found.length < entries);
-    keep({ entries: found.length });
   });
   const isBySize = () => parameter("order") === "size";
   const begin = () => {
@@ -99,7 +98,9 @@ export function listing(prefix, signal, fail, { page, label, empty }) {
   const measure = h("button", { type: "button", hidden: true, onclick: measureRest, title: "Reads all keys in these folders" }, "Measure sizes");
 
   const draw = () => {
+    if (signal.aborted) return;
     if (isBySize() ? !largest : next === null) return; // this order is still loading
+    keep({ entries: found.length });
     const shown = isBySize() ? largest.children ?? [] : found.map((child) => measured.get(child.name) ?? child);
     const count = shown.length === 1 ? "1 entry" : `${integer(shown.length)} entries`;
     let caption = next ? `The first ${count}` : count;

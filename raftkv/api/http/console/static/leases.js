@@ -25,7 +25,8 @@ export function leases(root, fail) {
           [{ title: "Lease" }, { title: "Expires in", number: true }, { title: "Granted TTL", number: true }, { title: "Keys" }],
           rows));
     } catch (failure) {
-      if (!signal.aborted) fail(failure);
+      if (failure.isDenied) show(result, h("p", null, "Permission denied. To list the leases, you must be allowed to read all their keys."));
+      else if (!signal.aborted) fail(failure);
     }
   };
   show(root,

@@ -3,6 +3,7 @@
 import { decode, logout, userName, ApiError, Unreachable, settings as readSettings } from "./api.js";
 import { follow, refresh, state } from "./cluster.js";
 import { h, show } from "./dom.js";
+import { forgetSavedEditors } from "./editor.js";
 import { find } from "./find.js";
 import { keys, readableKeys } from "./keys.js";
 import { leases } from "./leases.js";
@@ -10,7 +11,7 @@ import { drawUser, loginForm } from "./login.js";
 import { drawOutage } from "./outage.js";
 import { overview } from "./overview.js";
 import { enter, findLink, keepPosition, kept, path, prefixLink, scrollTo } from "./place.js";
-import { confirmedRevision, data, setData } from "./quorum.js";
+import { data, hasQuorum, setData } from "./quorum.js";
 import { bytesOf, textOf } from "./text.js";
 import { traffic } from "./traffic.js";
 import { value } from "./value.js";
@@ -82,6 +83,7 @@ function onNavigated() {
   const [kind, name] = named();
   search.value = (kind === "find" && textOf(name ?? "")) || "";
   if (path() === routed) return;
+  forgetSavedEditors();
   route();
   main.focus({ preventScroll: true });
 }
@@ -128,7 +130,7 @@ async function followMember() {
   drawOutage(isOut);
   const isTyping = () => main.contains(document.activeElement) && document.activeElement.matches("textarea, input.key");
   const isDue = () => data.state === "outdated" && !isOut && !isTyping();
-  if (isDue() && await confirmedRevision() !== null && isDue()) reload();
+  if (isDue() && await hasQuorum() && isDue()) reload();
 }
 
 function drawHeader() {
@@ -136,6 +138,7 @@ function drawHeader() {
   health.hidden = !verdict;
   health.className = verdict ?? "";
   health.textContent = state.response?.may_have_quorum_elsewhere ? "no quorum here" : VERDICTS[verdict] ?? "";
+  document.querySelector(".brand").href = offeredViews()[0].link;
   VIEWS.forEach((view, at) => {
     nav.children[at].hidden = !offeredViews().includes(view);
     nav.children[at].ariaCurrent = view === currentView() ? "page" : null;

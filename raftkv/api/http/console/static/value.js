@@ -7,12 +7,12 @@ import { editor } from "./editor.js";
 import { copy, download } from "./export.js";
 import { highlighted } from "./json.js";
 import { breadcrumbs } from "./keys.js";
-import { followParameters, keyLink, linkWith, parameter } from "./place.js";
+import { followParameters, keyLink, linkWith, parameter, scrollTo } from "./place.js";
 import { read } from "./quorum.js";
 import { escaped, hex, inert, literal, timestamp, size, textOf, visible, integer } from "./text.js";
 
-const INVALID_ARGUMENT = 3;
 const OUT_OF_RANGE = 11; // the revision is compacted, or in the future
+const REVISION = /^[1-9]\d{0,17}$/;
 const ESCAPES = "Bytes that are not printable text are shown as \\xNN, and backslashes are doubled.";
 
 const note = (text) => h("p", { class: "quiet" }, text);
@@ -53,7 +53,8 @@ export function value(root, fail, key, settings) {
   };
 
   const revisionAt = async (revision) => {
-    const now = await textAt(revision ?? "0");
+    if (revision && !REVISION.test(revision)) return h("p", { role: "alert" }, "This revision cannot be shown: it is not a positive whole number.");
+    const now = await textAt(revision || "0");
     const before = await replacedBy(revision, now);
     const isSecret = now.is_secret || before?.is_secret;
     const isMasked = isSecret && !showsSecrets;
@@ -82,17 +83,22 @@ export function value(root, fail, key, settings) {
       content = await revisionAt(revision);
     } catch (failure) {
       if (signal.aborted || number !== latestRequest) return;
-      if (!revision || ![INVALID_ARGUMENT, OUT_OF_RANGE].includes(failure.code)) return fail(failure);
+      if (!revision || failure.code !== OUT_OF_RANGE) return fail(failure);
       content = h("p", { role: "alert" }, `This revision cannot be shown: ${failure.message}`);
     }
     if (number !== latestRequest) return; // another revision was chosen meanwhile
     show(shown,
-      h("div", { class: "heading" }, h("h2", null, revision ? `Revision ${Number(revision) ? integer(revision) : revision}` : "Value"),
+      h("div", { class: "heading" }, h("h2", null, revision ? `Revision ${REVISION.test(revision) ? BigInt(revision).toLocaleString("en") : revision}` : "Value"),
         revision && h("a", { href: keyLink(key) }, "Show the current value")),
       content);
   };
 
   const who = (change) => authors.get(change.revision) ?? change.manager ?? "";
+  // A click on the selected one changes no URL, so it has to scroll by itself.
+  const link = (revision) => h("a", {
+    href: linkWith({ revision }),
+    ...(revision === parameter("revision") && { "aria-current": "true", onclick: () => scrollTo({}) }),
+  }, integer(revision));
   const drawHistory = () => show(history,
     h("h2", null, "History"),
     changes.length === 0
@@ -100,7 +106,7 @@ export function value(root, fail, key, settings) {
       : table(`Newest first. Select a revision to see its diff.${changes.some(who) ? "" : " Enable the audit log to see who made each change."}`,
         [{ title: "Revision", number: true }, { title: "When" }, { title: "What" }, { title: "Size", number: true }, { title: "Who" }],
         changes.map((change) => [
-          h("a", { href: linkWith({ revision: change.revision }), "aria-current": change.revision === parameter("revision") && "true" }, integer(change.revision)),
+          link(change.revision),
           timestamp(change.time),
           change.is_delete ? "deleted" : Number(change.version) === 1 ? "created" : "changed",
           change.is_delete ? "" : size(change.value_bytes),
@@ -136,11 +142,12 @@ export function value(root, fail, key, settings) {
   };
 
   followParameters(() => {
-    showValue();
+    if (changes.some((change) => change.revision === parameter("revision"))) showValue();
+    else load(); // the history may lack it
     drawHistory();
     root.focus({ preventScroll: true });
   }, signal);
-  show(root, breadcrumbs(key), h("h1", { class: "key" }, visible(key)), shown, settings.may_write && h("div", { onsaved: load }, editor(key)), history);
+  show(root, breadcrumbs(key), h("h1", { class: "key" }, visible(key)), shown, settings.may_write && h("div", { onreload: load }, editor(key)), history);
   load();
   return () => controller.abort();
 }
