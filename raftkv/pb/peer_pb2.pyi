@@ -777,7 +777,7 @@ class WitnessedEvent(_message.Message):
     CONTACT_FIELD_NUMBER: _builtins.int
     PEER_FIELD_NUMBER: _builtins.int
     time: _builtins.float
-    """On the clock of the witness."""
+    """By the clock of the member that reports it, or in ShareEvents of the one that receives it."""
     kind: _builtins.str
     text: _builtins.str
     key: _builtins.str

@@ -620,7 +620,8 @@ class Node:
         self._apply_stage.applied.subscribe(self._witness.on_applied)
         sharing = Sharing(events, links)
         events.added.subscribe(sharing.on_added)
-        self._ticked.subscribe(Contacts(events, links, self.members).on_tick, sharing.on_tick)
+        self.contacts = Contacts(events, links, self.peer_service, self.members, self.now())
+        self._ticked.subscribe(self.contacts.on_tick, sharing.on_tick)
         events.add("start", "started")
 
     def _on_wal_synced(self, result: SyncResult) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import pytest
 
 from raftkv.api.http import metric_readers
-from raftkv.api.http.member_page import SILENT_S, describe
+from raftkv.api.http.member_page import describe
 from raftkv.api.inspect.relay import NO_RESPONSE
 from raftkv.api.services import Services
 from raftkv.client import AsyncClient, EtcdError
@@ -27,6 +27,7 @@ from raftkv.observability.metrics.exposition import Exposition
 from raftkv.observability.metrics.tables import BY_NAME
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.server.node import Node
+from raftkv.server.timeline.contacts import SILENT_S
 from tests.sim import machine, simulation
 from tests.sim.faults import Nemesis
 from tests.sim.machine import Machine

@@ -98,7 +98,7 @@ def test_a_restart(monkeypatch: pytest.MonkeyPatch, how: str, warning: list[str]
     play(monkeypatch, plot)
 
 
-def test_a_paused_leader_dates_nothing_by_its_return(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_paused_leader_dates_only_its_own_losses_by_its_return(monkeypatch: pytest.MonkeyPatch) -> None:
     async def plot(story: Story) -> None:
         process = story.machines[M1].process
         assert process is not None
@@ -117,6 +117,7 @@ def test_a_paused_leader_dates_nothing_by_its_return(monkeypatch: pytest.MonkeyP
         news = [each.text for each in after if each not in during]
         assert "m2 and m3 reach m1 again." in news
         assert all(each.startswith("m1 ") or each.endswith(" again.") for each in news)
+        assert all(each.time > story.since_s + 44 for each in after if each not in during)
 
     play(monkeypatch, plot)
 
@@ -152,6 +153,46 @@ def test_a_one_way_cut_and_then_a_flapping_link(monkeypatch: pytest.MonkeyPatch)
             await story.do(partial(story.network.reset, link), 1.0)
         await asyncio.sleep(NOTICES_S)
         assert await story.texts() == [*outage * 3, "m2 keeps losing contact with m3.", "m2 reaches m3 again."]
+
+    play(monkeypatch, plot)
+
+
+def test_a_short_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def plot(story: Story) -> None:
+        await story.do(lambda: story.network.cut.update(product([M1, M2], [M3]), product([M3], [M1, M2])), 3.5)
+        await story.do(story.network.heal, RETURNS_S)
+        events = [each for each in await story.events() if each.text.startswith("m1")]
+        assert [each.text for each in events] == ["m1 and m2 lost contact with m3.", "m1 and m2 reach m3 again."]
+        assert [each.time - story.since_s for each in events] == pytest.approx([0, 3.5], abs=PROBE_S)
+
+    play(monkeypatch, plot)
+
+
+def test_the_end_of_a_crash_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def plot(story: Story) -> None:
+        member = story.machines[M3]
+        member.is_on = False
+        for _ in range(4):
+            await story.do(member.kill, 0.5)
+            await story.do(member.start, 2.5)
+        member.is_on, killed_s = False, story.time_s
+        await story.do(member.kill, 2 * NOTICES_S)
+        *earlier, last = await story.events()
+        assert "m1 and m2 keep losing contact with m3." in [each.text for each in earlier]
+        assert (last.text, last.time) == ("m1 and m2 lost contact with m3.", pytest.approx(killed_s, abs=PROBE_S))
+
+    play(monkeypatch, plot)
+
+
+def test_a_time_outlasts_a_witness_with_a_wrong_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def plot(story: Story) -> None:
+        await story.do(partial(story.world.clock_errors_s.update, {M3: 45}), RETURNS_S)
+        await story.restart(M3, "kill")
+        (started,) = (each for each in await story.events(M2) if each.text == "m3 started.")
+        story.machines[M3].is_on = False
+        await story.do(story.machines[M3].kill, RETURNS_S)
+        await story.restart(M2, "kill")
+        assert started in await story.events(M2)
 
     play(monkeypatch, plot)
 

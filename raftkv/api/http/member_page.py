@@ -17,7 +17,6 @@ from raftkv.api.http.request import JSON, Request
 from raftkv.config.env_files import without_comment
 from raftkv.observability.health.commands import SUPERVISOR_VARIABLE, SYSTEMD
 from raftkv.pb import rpc_pb2
-from raftkv.server.transport.bulk import PROBE_INTERVAL_S
 from raftkv.version import RAFTKV_VERSION
 
 if TYPE_CHECKING:
@@ -26,8 +25,6 @@ if TYPE_CHECKING:
     from raftkv.server.transport.link import Link
 
 PATH: Final = "/raftkv/member"
-SILENT_S: Final = 2.5 * PROBE_INTERVAL_S
-"""Two probes are missing. This is less than the timeout for a report, so by then the peers say that it is silent."""
 _CGROUPS: Final = Path("/proc/self/cgroup")
 _SYSTEM_UNIT: Final = re.compile(r":/system\.slice/([\w.-]+)\.service$", re.MULTILINE)
 
@@ -105,8 +102,7 @@ def supervisor() -> str | None:
 
 
 def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]:
-    member, service = node.members.get(link.peer_id), node.peer_service
-    is_silent = service.hears_from(link.peer_id) and not service.has_heard_since(link.peer_id, node.now() - SILENT_S)
+    member, is_silent = node.members.get(link.peer_id), node.contacts.is_silent(link, node.now())
     return {
         "id": _hex(link.peer_id),
         "name": member.name if member is not None else "",
@@ -114,7 +110,6 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
         "version": link.version,
         "console_url": link.console_url,
         "connected_for_s": None if link.up_since_s is None else round(node.now() - link.up_since_s, 3),
-        # Its connections to this member are open, but nothing arrives on them.
         "is_silent": is_silent,
         # Only while connected: old round-trip times would look current.
         "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,

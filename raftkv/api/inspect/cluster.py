@@ -167,7 +167,7 @@ class ClusterCheck:
             findings=map(_finding, problems),
             members=(_state(view, each, self._relay.clock_ahead_s(each.id)) for each in view.members),
             quotas=(inspect_pb2.QuotaState(**each._asdict()) for each in prefix_quotas(view)),
-            events=timeline(view, self._relay),
+            events=timeline(view, self._relay, self._node.member_id),
             time=int(time.time()),
             links=map(_link, links(view)),
             may_have_quorum_elsewhere=may_have_quorum_elsewhere(view),

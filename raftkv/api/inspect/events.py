@@ -10,7 +10,7 @@ from raftkv.observability.health.readings import repairs
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.server.repair import history
 from raftkv.server.timeline.contacts import sentences
-from raftkv.server.timeline.events import LINK, merged
+from raftkv.server.timeline.events import LINK, identity_of, merged
 from raftkv.server.timeline.witness import REMOVED
 
 if TYPE_CHECKING:
@@ -20,45 +20,37 @@ if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView
 
 
-def timeline(view: ClusterView, relay: Relay) -> Iterator[inspect_pb2.TimelineEvent]:
+def timeline(view: ClusterView, relay: Relay, own_id: int) -> Iterator[inspect_pb2.TimelineEvent]:
     """The events in all reports, the newest first, with their times converted to this member's clock."""
-    records = list(_records(view, relay))
+    records = list(_records(view, relay, own_id))
     events = merged(each for each in records if each.kind != LINK)
-    links = _link_events(view, [each for each in records if each.kind == LINK], events)
-    # A member has no name yet when it is added.
-    names = {f"{each.id:x}": each.name for each in view.members}
-    for event in sorted((*links, *events), key=lambda each: -each.time):  # in a tie, a link follows its cause
-        subject, space, rest = event.text.partition(" ")
-        text = f"{names.get(subject, subject)}{space}{rest}"
-        yield inspect_pb2.TimelineEvent(time=event.time, kind=event.kind, text=text)
-
-
-def _records(view: ClusterView, relay: Relay) -> Iterator[peer_pb2.WitnessedEvent]:
-    """Each once: most are in every report."""
-    seen: set[tuple[int, float, str]] = set()
-    for member in view.members:
-        for event in (*member.report.events, *_repair_events(member)) if member.report is not None else ():
-            witness = event.witness or member.id
-            if (identity := (witness, event.time, event.key or event.text)) not in seen:
-                seen.add(identity)
-                event.time -= relay.clock_ahead_s(witness)
-                yield event
-
-
-def _link_events(
-    view: ClusterView, records: list[peer_pb2.WitnessedEvent], events: list[peer_pb2.WitnessedEvent]
-) -> Iterator[peer_pb2.WitnessedEvent]:
-    """The links of a removed member count until its removal. Those who learn of it late think that they lost it."""
     names = {f"{each.id:x}": each.name for each in view.members}
     until_s = dict.fromkeys(names, inf)
     for removal in events:
         member, _, change = removal.key.partition(" ")
         if change == REMOVED:
             names[member], until_s[member] = removal.text.removesuffix(f" {REMOVED}."), removal.time
-    news = (
-        each for each in records if all(each.time < until_s.get(f"{end:x}", 0) for end in (each.witness, each.peer))
-    )
-    return sentences(news, lambda member_id: names[f"{member_id:x}"])
+
+    def is_between_members(link: peer_pb2.WitnessedEvent) -> bool:
+        """Those who learn of a removal late think that they have lost that member."""
+        return link.kind == LINK and all(link.time < until_s.get(f"{end:x}", -inf) for end in (link.witness, link.peer))
+
+    links = sentences(filter(is_between_members, records), lambda member_id: names[f"{member_id:x}"])
+    for event in sorted((*links, *events), key=lambda each: -each.time):  # in a tie, a link follows its cause
+        subject, space, rest = event.text.partition(" ")  # a member has no name yet when it is added
+        text = f"{names.get(subject, subject)}{space}{rest}"
+        yield inspect_pb2.TimelineEvent(time=event.time, kind=event.kind, text=text)
+
+
+def _records(view: ClusterView, relay: Relay, own_id: int) -> Iterator[peer_pb2.WitnessedEvent]:
+    """Each once, as this member has it if it does: most are in every report."""
+    seen: set[tuple[int, str, int]] = set()
+    for member in sorted(view.members, key=lambda each: each.id != own_id):
+        for event in (*member.report.events, *_repair_events(member)) if member.report is not None else ():
+            if not event.witness or identity_of(event) not in seen:
+                seen.add(identity_of(event))
+                event.time -= relay.clock_ahead_s(member.id)
+                yield event
 
 
 def _repair_events(member: MemberView) -> Iterator[peer_pb2.WitnessedEvent]:

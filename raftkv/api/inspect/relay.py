@@ -135,4 +135,4 @@ def _forward_response(call: Call, code: Code, text: str, response: bytes) -> Non
     if code is Code.OK:
         call.reply(response)
     else:
-        reject(call, Status(code, text))
+        reject(call, Status(code, "that member does not respond" if text == NO_RESPONSE else text))

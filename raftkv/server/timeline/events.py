@@ -2,8 +2,8 @@
 
 To add a kind of event, call `Events.add` where it happens. The API and the console show any kind.
 
-A record never changes after its witness has made it. It keeps the time of that member's clock, and is converted only
-for display, so it neither drifts nor doubles however often members pass it on.
+A member keeps the first copy of a record that it gets, with the time by its own clock. So the time holds when the
+witness is gone, or its clock is corrected.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ MAX_SERIES: Final = 200
 """Enough for nine members. Those of removed members would otherwise add up."""
 MAX_TEXT_CHARS: Final = 300
 LINK: Final = "link"
+_NEVER_LOST: Final = WitnessedEvent(contact=WitnessedEvent.REGAINED)
 
 
 class Events:
@@ -49,16 +50,19 @@ class Events:
     def add_contact(
         self, peer_id: int, contact: WitnessedEvent.Contact.ValueType, time_s: float, predicate: str
     ) -> None:
-        # The last record is the state of the link, even if the clock was set back.
-        if earlier := self._series.get((self._own_id, LINK, peer_id)):
-            time_s = max(time_s, earlier[-1].time + 0.001)
+        # The last record is the state of the link. Any in the future date from before the clock was set back.
+        series = self._series.get((self._own_id, LINK, peer_id), [])
+        while series and series[-1].time > time.time() + 1:
+            series.pop()
+        if series:
+            time_s = max(time_s, series[-1].time + 0.001)
         event = WitnessedEvent(time=time_s, kind=LINK, contact=contact, peer=peer_id)
         self._record(event, f"{self._own_name} {predicate}")
 
-    def is_lost(self, peer_id: int) -> bool:
-        """Whether the records say that this member, or an earlier process of it, has no contact with that peer."""
+    def last_contact(self, peer_id: int) -> WitnessedEvent:
+        """What this member, or an earlier process of it, last recorded of that peer. No record means no loss."""
         series = self._series.get((self._own_id, LINK, peer_id))
-        return series is not None and series[-1].contact != WitnessedEvent.REGAINED
+        return series[-1] if series else _NEVER_LOST
 
     def _record(self, event: WitnessedEvent, text: str) -> None:
         self._count += 1
@@ -71,7 +75,7 @@ class Events:
     def keep(self, events: Iterable[WitnessedEvent]) -> None:
         for event in events:
             series = self._series.setdefault((event.witness, event.kind, event.peer), [])
-            if event not in series:
+            if identity_of(event) not in map(identity_of, series):
                 series.append(copy(event))  # a part of a message keeps all of it in memory
                 series.sort(key=lambda each: each.time)
                 del series[:-MAX_PER_KIND]
@@ -80,6 +84,11 @@ class Events:
 
     def all(self) -> list[WitnessedEvent]:
         return [each for series in self._series.values() for each in series]
+
+
+def identity_of(event: WitnessedEvent) -> tuple[int, str, int]:
+    """The same for all copies of a record, whose times are by different clocks."""
+    return event.witness, event.key, event.last_index
 
 
 def merged(witnessed: Iterable[WitnessedEvent]) -> list[WitnessedEvent]:

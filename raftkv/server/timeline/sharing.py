@@ -27,16 +27,24 @@ class Sharing:
 
     def on_tick(self, _now: float) -> None:
         for link in self._links:
-            if link.is_connected and link.connected_since_s != self._connected_since_s.get(link.peer_id):
+            if _is_ready(link) and link.connected_since_s != self._connected_since_s.get(link.peer_id):
                 _send(link, self._events.all())
-        self._connected_since_s = {link.peer_id: link.connected_since_s for link in self._links}
+        self._connected_since_s = {link.peer_id: link.connected_since_s for link in self._links if _is_ready(link)}
 
     def on_added(self, event: peer_pb2.WitnessedEvent) -> None:
         """Does not wait for a tick, because this process may be about to end."""
         for link in self._links:
-            if link.is_connected:
+            if _is_ready(link):
                 _send(link, [event])
 
 
+def _is_ready(link: Link) -> bool:
+    """Only a probe on this connection tells what the peer's clock says now."""
+    return link.is_connected and link.says_it_leads is not None
+
+
 def _send(link: Link, events: Iterable[peer_pb2.WitnessedEvent]) -> None:
-    link.notify(SHARE_EVENTS, peer_pb2.ShareEventsRequest(events=events).SerializeToString())
+    request = peer_pb2.ShareEventsRequest(events=events)
+    for each in request.events:
+        each.time += round(link.clock_ahead_s or 0)  # in whole seconds, so that clocks that agree change nothing
+    link.notify(SHARE_EVENTS, request.SerializeToString())

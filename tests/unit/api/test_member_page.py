@@ -83,7 +83,7 @@ def node(**status: Any) -> Any:
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
         peer_manager=SimpleNamespace(links=links, instance_id=0xFEED),
-        peer_service=SimpleNamespace(hears_from=OTHER.__eq__, has_heard_since=lambda _id, since_s: since_s <= 100.0),
+        contacts=SimpleNamespace(is_silent=lambda _link, _now: False),
         named_members=SimpleNamespace(apart=[]),
         split_cluster=SimpleNamespace(witnesses=list),
         samples=SimpleNamespace(recent_sync_p99_s=lambda: 0.004),
@@ -200,10 +200,9 @@ def test_disconnected_peer_has_no_round_trip_time() -> None:
     assert away["progress"] is None
 
 
-def test_only_a_peer_with_an_open_connection_is_silent() -> None:
-    """One that cannot connect to this member may still receive from it."""
+def test_the_last_words_of_a_silent_peer_are_left_out() -> None:
     member = node()
-    member.now = lambda: 103.0
+    member.contacts.is_silent = lambda link, _now: link.peer_id == OTHER
     member.peer_manager.links[0].not_serving = {"starting": "this member is starting"}
     assert [(each["is_silent"], each["not_serving"]) for each in fetch(member)[1]["peers"]] == [(True, {}), (False, {})]
 

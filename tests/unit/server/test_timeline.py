@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -150,7 +151,9 @@ def test_events_of_peers_are_kept_once_and_within_bounds() -> None:
     events = Events(1, "m1")
     events.add("start", "started")
     own = events.all()
-    events.keep(WitnessedEvent.FromString(each.SerializeToString()) for each in own)
+    returned = [WitnessedEvent.FromString(each.SerializeToString()) for each in own]
+    returned[0].time += 45  # by another clock
+    events.keep(returned)
     assert events.all() == own
     events.keep(WitnessedEvent(time=number, witness=number, kind="start") for number in range(2, 1000))
     assert [each.witness for each in events.all()] == [1, *range(1001 - MAX_SERIES, 1000)]
@@ -163,7 +166,14 @@ def test_a_link_displaces_only_its_own_records_and_keeps_their_order() -> None:
         events.add_contact(3, WitnessedEvent.LOST, time_s, "lost m3")
         events.add_contact(3, WitnessedEvent.REGAINED, time_s, "reaches m3")
     assert [each.peer for each in events.all()] == [2] + [3] * MAX_PER_KIND
-    assert [events.is_lost(peer_id) for peer_id in (2, 3, 4)] == [True, False, False]
+    assert [events.last_contact(each).contact == WitnessedEvent.LOST for each in (2, 3, 4)] == [True, False, False]
+
+
+def test_a_record_has_its_own_time_after_the_clock_is_set_back() -> None:
+    events, now_s = Events(1, "m1"), int(time.time())
+    events.add_contact(2, WitnessedEvent.REGAINED, now_s + 3600, "reaches m2")
+    events.add_contact(2, WitnessedEvent.LOST, now_s, "lost m2")
+    assert events.last_contact(2).time == now_s
 
 
 @pytest.mark.parametrize(
