@@ -93,16 +93,14 @@ def main(directory: Path) -> None:
             browser.driver.set_window_size(1200, 1000)
             take("overview", "#/", "is healthy")
             browser.driver.set_window_size(1200, 900)
-            browser.go(url_of("/registry/"))
-            browser.click("Largest first")
-            take("keys", url_of("/registry/"), "in total")
+            take("keys", f"{url_of('/registry/')}?order=size", "in total")
             take("find", "#/find/c2hvcC93ZWItMTk%3D", "Found in")  # shop/web-19
             take("value", url_of(SETTINGS), "Download")
             take("traffic", "#/traffic", "Writes/s")
             browser.go(url_of(DEPLOYMENT))
             revision = client.get(DEPLOYMENT).mod_revision
             browser.click(f"{revision:,}")
-            browser.wait_for("replicas: 5")
+            browser.wait_for("+   replicas: 5")
             browser.driver.save_screenshot(str(directory / "console-key.png"))
             leader = cluster.wait_for_leader()
             browser.open(next(each for each in cluster if each is not leader).endpoint)
@@ -110,7 +108,7 @@ def main(directory: Path) -> None:
             browser.wait_for("needs attention.")
             leader.start()
             time.sleep(WARM_UP_S / 2)
-            browser.driver.set_window_size(1200, 1050)
+            browser.driver.set_window_size(1200, 1150)
             browser.driver.execute_script("document.querySelector('.heading').scrollIntoView(); scrollBy(0, -16)")
             take("timeline", "#/", "was elected")
         finally:

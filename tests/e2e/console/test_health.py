@@ -45,6 +45,9 @@ def test_fsync_latency_is_that_of_status(browser: Browser, cluster: Cluster, cli
 
     wait_until("each member has a p99", has_recent_writes)
     wait_until("both show the same after the last write", lambda: [each.strip() for each in shown()] == printed())
+    script = "return arguments[0].map((each) => [...document.querySelectorAll(each)].map((e) => e.textContent))"
+    rows, legend = browser.driver.execute_script(script, [".member td:nth-of-type(3)", ".chart:nth-child(3) .legend b"])
+    assert rows == legend
     explanation = browser.driver.execute_script("return document.querySelectorAll('.members thead th')[3].title")
     assert f"a p99 of {SLOW_SYNC_S} s needs attention" in explanation
 

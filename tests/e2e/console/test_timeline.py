@@ -304,7 +304,7 @@ def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser
         browser.wait_for("This cluster requires you to log in.")
         browser.fill("User", "ann")
         browser.fill("Password", "secret\n")
-        browser.wait_for("Permission denied.")  # the login has finished
+        browser.wait_for("None of your roles lets you read a key.")  # the login has finished
         wait_until_others_are_known(browser)
         serving.kill()
         wait_for_links(browser, other)

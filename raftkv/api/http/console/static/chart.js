@@ -41,10 +41,11 @@ export function chart({ title, explanation, format, least }, select) {
     if (time !== null) place(cursor, "left", share(time));
     show(moment, time !== null && timeOfDay(time));
     show(legend, lines.map((line, at) => h("li", { class: `line-${at % 5}` }, `${line.name} `,
-      h("b", null, format(time !== null ? line.points.get(time) : line.isCurrent ? latest(line.points, span.now) : undefined)))));
+      h("b", null, time !== null ? format(line.points.get(time)) : line.figure ?? format(line.isCurrent ? latest(line.points, span.now) : undefined)))));
   }
 
-  // newLines: [{name, points, isCurrent}]. newSpan: {start, end, step, now} in seconds. marks: times to mark.
+  // newLines: [{name, points, isCurrent, figure}], where a figure replaces the latest point in the legend.
+  // newSpan: {start, end, step, now} in seconds. marks: times to mark.
   function draw(newLines, newSpan, marks) {
     [lines, span] = [newLines, newSpan];
     const visible = lines.map((line) => [...line.points].filter(([time]) => time >= span.start && time <= span.end));

@@ -12,7 +12,7 @@ const LATENCY = { format: milliseconds, least: 0.002 };
 const MEASURES = {
   writes_per_s: { ...RATE, title: "Writes per second", explanation: "Keys put or deleted in the cluster." },
   write_p99_s: { ...LATENCY, title: "Write latency, p99", explanation: "From arrival until applied or timed out." },
-  sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it. Each point covers five seconds." },
+  sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it.", figure: (member) => member.fsync },
   reads_per_s: { ...RATE, title: "Reads per second", explanation: "By the member that served them." },
   read_p99_s: { ...LATENCY, title: "Read latency, p99", explanation: "The wait for the leader to confirm a read.", needsPeers: true },
   round_trip_s: { ...LATENCY, title: "Round trip", explanation: "The recent median, to the farthest peer.", needsPeers: true },
@@ -38,7 +38,8 @@ export function charts() {
     const span = { start: Math.max(end - period, Math.min(end - MIN_PERIOD_S, ...times)), end, step, now: Number(response.time) };
     const elections = (response.events ?? []).filter((each) => each.kind === "election").map((each) => each.time);
     for (const [name, each] of all) {
-      const lines = members.map((member) => ({ name: nameOf(member), points: points(member, name), isCurrent: !member.error }));
+      const lines = members.map((member) =>
+        ({ name: nameOf(member), points: points(member, name), isCurrent: !member.error, figure: MEASURES[name].figure?.(member) }));
       each.element.hidden = members.length === 1 && MEASURES[name].needsPeers === true;
       each.draw(name === "writes_per_s" ? [median(lines)] : lines, span, elections);
     }
