@@ -88,8 +88,13 @@ def browser_with(home: Path, authority: Path, certificate: Path | None = None) -
 
 
 def load_error(browser: Browser, url: str) -> str:
-    """Empty if the page has loaded."""
-    return str(browser.driver.execute_cdp_cmd("Page.navigate", {"url": url}).get("errorText", ""))
+    """Empty if the page has loaded. The driver raises the error if it notices it before the command returns."""
+    from selenium.common.exceptions import WebDriverException
+
+    try:
+        return str(browser.driver.execute_cdp_cmd("Page.navigate", {"url": url}).get("errorText", ""))
+    except WebDriverException as failure:
+        return str(failure.msg).splitlines()[0].removeprefix("unknown error: ")
 
 
 @pytest.mark.usefixtures("admin")
