@@ -26,21 +26,20 @@ class Sharing:
         """By peer, as of the last tick."""
 
     def on_tick(self, _now: float) -> None:
-        for link in self._links:
-            if _is_ready(link) and link.connected_since_s != self._connected_since_s.get(link.peer_id):
+        ready = self._ready_links()
+        for link in ready:
+            if link.connected_since_s != self._connected_since_s.get(link.peer_id):
                 _send(link, self._events.all())
-        self._connected_since_s = {link.peer_id: link.connected_since_s for link in self._links if _is_ready(link)}
+        self._connected_since_s = {link.peer_id: link.connected_since_s for link in ready}
 
     def on_added(self, event: peer_pb2.WitnessedEvent) -> None:
         """Does not wait for a tick, because this process may be about to end."""
-        for link in self._links:
-            if _is_ready(link):
-                _send(link, [event])
+        for link in self._ready_links():
+            _send(link, [event])
 
-
-def _is_ready(link: Link) -> bool:
-    """Only a probe on this connection tells what the peer's clock says now."""
-    return link.is_connected and link.says_it_leads is not None
+    def _ready_links(self) -> list[Link]:
+        """Only a probe on this connection tells what the peer's clock says now."""
+        return [link for link in self._links if link.is_connected and link.says_it_leads is not None]
 
 
 def _send(link: Link, events: Iterable[peer_pb2.WitnessedEvent]) -> None:

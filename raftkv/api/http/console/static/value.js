@@ -27,7 +27,7 @@ export function value(root, fail, key, settings) {
   const [shown, history] = [h("div"), h("div")];
 
   const textAt = (revision) => read("inspect/value", { key: encode(key), revision, show_secrets: showsSecrets }, signal);
-  const bytesOf = async ({ kv }) => decode((await call("inspect/value", { key: encode(key), revision: kv.mod_revision, raw: true }, signal)).kv.value);
+  const fetchBytes = async ({ kv }) => decode((await call("inspect/value", { key: encode(key), revision: kv.mod_revision, raw: true }, signal)).kv.value);
 
   // The value that this revision has replaced, if there is one and it is not compacted.
   const replacedBy = async (revision, now) => {
@@ -46,7 +46,7 @@ export function value(root, fail, key, settings) {
     if ((before.text ?? "") !== (now.text ?? "")) return [difference(before.text ?? "", now.text ?? ""), cut];
     if (!now.kv) return null;
     // Formatting hides white space, and what Kubernetes has encrypted.
-    const [old, fresh] = await Promise.all([bytesOf(before), bytesOf(now)]);
+    const [old, fresh] = await Promise.all([fetchBytes(before), fetchBytes(now)]);
     if (old === fresh) return h("p", null, "The same value was written again.");
     if (isMasked) return h("p", null, "The stored bytes differ. Show the values of Secrets to compare them.");
     return [note(`Only the raw values differ. ${ESCAPES}`), difference(literal(old), literal(fresh))];
@@ -63,14 +63,14 @@ export function value(root, fail, key, settings) {
       before && ["diff", "Diff", () => changed(before, now, isMasked)],
       now.kv && ["whole", before ? "Whole value" : "Formatted", () =>
         [block(highlighted(now.text ?? "")), now.is_cut && note("The value is truncated. Raw, Copy and Download give all of it.")]],
-      now.kv && ["raw", "Raw", async () => (isMasked ? h("p", null, "Show the values of Secrets first.") : raw(await bytesOf(now)))],
+      now.kv && ["raw", "Raw", async () => (isMasked ? h("p", null, "Show the values of Secrets first.") : raw(await fetchBytes(now)))],
     ].filter(Boolean);
     const chosen = forms.find(([name]) => name === parameter("as")) ?? forms[0];
     const tab = (form, at) => h("a", { href: linkWith({ revision, as: at && form[0] }), class: "button", "aria-current": form === chosen && "true" }, form[1]);
     const reveal = (event) => { showsSecrets = event.target.checked; showValue(); };
     return [
       now.kv ? facts(now) : h("p", null, before ? "The key was deleted here." : `This key ${revision ? "did not exist then" : "does not exist"}.`),
-      h("p", { class: "tools" }, now.kv && [forms.map(tab), exportTools(key, now, () => bytesOf(now), isMasked)],
+      h("p", { class: "tools" }, now.kv && [forms.map(tab), exportTools(key, now, () => fetchBytes(now), isMasked)],
         isSecret && h("label", null, h("input", { type: "checkbox", checked: showsSecrets, onchange: reveal }), " Show the values of Secrets")),
       await chosen?.[2](),
     ];
