@@ -139,6 +139,10 @@ class Browser:
         self._wait_for_view()
         return field
 
+    def log_in(self, user: str, password: str) -> None:
+        self.fill("User", user)
+        self.fill("Password", f"{password}\n")
+
     def set_viewport(self, width: int, height: int) -> None:
         """Sizes the page itself, which is smaller than the window, until the next `reset`."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}

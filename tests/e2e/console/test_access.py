@@ -23,11 +23,6 @@ OVERVIEW = "orders all writes"
 PASSWORD = "secret"
 
 
-def log_in(browser: Browser, password: str) -> None:
-    browser.fill("User", "root")
-    browser.fill("Password", f"{password}\n")
-
-
 def shows_overview_and_keys(browser: Browser) -> None:
     browser.wait_for(OVERVIEW)
     browser.go(url_of("app/"))
@@ -115,7 +110,7 @@ def test_the_certificate_for_a_browser_opens_the_console(admin: Client, tls: Pat
         admin.auth.grant_role("root", "root")
         admin.auth.enable()
         browser.open(f"127.0.0.1:{port}", scheme="https")  # the certificate names no user, so it replaces no login
-        log_in(browser, PASSWORD)
+        browser.log_in("root", PASSWORD)
         shows_overview_and_keys(browser)
 
         # So the browser does verify the member.
@@ -133,7 +128,7 @@ def test_behind_a_proxy_every_request_stays_below_the_prefix(browser: Browser) -
         base = url.replace("127.0.0.1", "proxy.test") + PREFIX
 
         browser.driver.get(f"{base}/")
-        log_in(browser, cluster.client_options["password"])
+        browser.log_in("root", cluster.client_options["password"])
         shows_overview_and_keys(browser)
         assert browser.driver.current_url.startswith(f"{base}/console#")
 

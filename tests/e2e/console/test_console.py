@@ -90,8 +90,7 @@ def test_one_login_is_enough_for_the_overview(browser: Browser) -> None:
     with Cluster(1, auth=True) as cluster:
         browser.open(cluster.members[0].endpoint)
         browser.wait_for("This cluster requires you to log in.")
-        browser.fill("User", cluster.client_options["user"])
-        browser.fill("Password", f"{cluster.client_options['password']}\n")
+        browser.log_in(cluster.client_options["user"], cluster.client_options["password"])
         browser.wait_for("orders all writes")
 
 
@@ -119,8 +118,7 @@ def test_control_characters_in_user_names_are_escaped(browser: Browser) -> None:
             root.auth.add_user(name, "password")
             root.auth.grant_role(name, "root")
         browser.open(cluster.members[0].endpoint)
-        browser.fill("User", cluster.client_options["user"])
-        browser.fill("Password", f"{cluster.client_options['password']}\n")
+        browser.log_in(cluster.client_options["user"], cluster.client_options["password"])
         browser.wait_for("orders all writes")
         with cluster.client(user=name, password="password") as client, client.watch("k"):
             browser.go("#/watchers")
@@ -273,8 +271,7 @@ def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
         wait_until_logged("closed/b")
         browser.open(server.endpoint)
         browser.wait_for("This cluster requires you to log in.")
-        browser.fill("User", "ann")
-        browser.fill("Password", "wrong\n")
+        browser.log_in("ann", "wrong")
         browser.wait_for("authentication failed")
         browser.fill("Password", "secret\n")
         browser.wait_for("You may read")
@@ -283,8 +280,7 @@ def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
         browser.go(url_of("closed/b"))
         browser.wait_for("Permission denied.")
         browser.click("Log in")
-        browser.fill("User", "root")
-        browser.fill("Password", "secret\n")
+        browser.log_in("root", "secret")
         browser.wait_for("version 1", "127.0.0.1:")  # the author of that version
 
         browser.driver.execute_script(

@@ -13,11 +13,6 @@ pytestmark = pytest.mark.slow
 MARK = "What you see may be outdated."
 
 
-def log_in(browser: Browser, name: str) -> None:
-    browser.fill("User", name)
-    browser.fill("Password", "secret\n")
-
-
 def test_a_rate_limit_is_not_taken_for_a_lost_quorum(browser: Browser, cluster: Cluster) -> None:
     browser.open(cluster.members[0].endpoint)
     browser.driver.execute_script(
@@ -41,7 +36,7 @@ def test_a_user_at_an_isolated_member_is_warned(browser: Browser) -> None:
         isolated = cluster.wait_for_leader()
         other = next(each for each in cluster if each is not isolated)
         browser.open(isolated.endpoint)
-        log_in(browser, "ann")
+        browser.log_in("ann", "secret")
         browser.click("app/*")
         assert browser.texts("#nav a:not([hidden])") == ["Keys", "Leases"]
         assert browser.texts("#user") == ["ann Log out"]
@@ -70,8 +65,8 @@ def test_a_user_at_an_isolated_member_is_warned(browser: Browser) -> None:
         cluster.isolate(isolated)  # a page that is only left open
         browser.wait_for("new blue", MARK)
         browser.driver.find_element("css selector", "#user button").click()
-        log_in(browser, "ann")
+        browser.log_in("ann", "secret")
         browser.wait_for("This member cannot log you in now")
         browser.continue_on(other.name, other.endpoint)
-        log_in(browser, "ann")
+        browser.log_in("ann", "secret")
         browser.wait_for("new blue", without=MARK)

@@ -302,8 +302,7 @@ def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser
         serving, other = cluster.members
         browser.open(serving.endpoint)
         browser.wait_for("This cluster requires you to log in.")
-        browser.fill("User", "ann")
-        browser.fill("Password", "secret\n")
+        browser.log_in("ann", "secret")
         browser.wait_for("None of your roles lets you read a key.")  # the login has finished
         wait_until_others_are_known(browser)
         serving.kill()
@@ -319,8 +318,7 @@ def test_a_login_to_a_dead_member_shows_links_to_the_others_at_once(browser: Bro
         wait_until_others_are_known(browser)
         with without_polls(browser):  # only the login can notice the outage
             serving.kill()
-            browser.fill("User", "root")
-            browser.fill("Password", "secret\n")
+            browser.log_in("root", "secret")
             wait_for_links(browser, other)
             assert browser.texts("#outage h1") == [NOT_RESPONDING]
 
