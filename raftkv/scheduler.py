@@ -37,8 +37,8 @@ ITERATION_SHARE_S: float = 0.015
 MAX_DEFERRED: Final = 1000
 """A flow's input overtakes up to this many of its deferred requests, so that they do not delay its lease renewals. With
 more, the input waits, which is backpressure."""
-APPLY_SHARE: float = 0.3
-"""Receiving, logging and answering the same writes take about as long again."""
+APPLY_SHARE: float = 0.4
+"""With the responses and the events of synced watchers. Receiving and logging the same writes take up to as long."""
 BURST_S: float = 0.05
 """Writes may be this far ahead of their share, so that a single large one is not saturation."""
 MAX_OWED_S: Final = 0.2
