@@ -1,7 +1,10 @@
 """Reads with a large response: done in steps, within the budget of bytes in flight (docs/reference/limits.md).
 
-Continues a Range or read-only Txn after its first step: reserves a share of the budget, pins a snapshot, runs the
-remaining steps, and sends the response in chunks. The caller supplies a function that restarts the scan.
+Continues a Range or read-only Txn after its first step: reserves a share of the budget, runs the remaining steps, and
+sends the response in chunks. The caller supplies a function that restarts the scan.
+
+A pin needs a commit, after which the next writes copy their pages again. A list in pages would cause hundreds, so a
+Range pins a snapshot only if a compaction has overtaken it once. A Txn always does: its compares name no revision.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from raftkv.api.long_call import called_back
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
+from raftkv.state.mvcc.scan import RangeScan
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
@@ -92,6 +96,17 @@ def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]
                     return
 
 
+def on_newest(backend: Backend, scan: RangeScan, steps: Steps[None]) -> Steps[None]:
+    """Run each of the remaining steps on the newest state. Returns before `scan.is_done` if it is overtaken."""
+    with closing(steps):
+        while not scan.is_done:
+            yield
+            if scan.is_overtaken:
+                return
+            scan.txn = backend.read()
+            next(steps, None)
+
+
 @dataclass(frozen=True, slots=True)
 class LongRead:
     """One read."""
@@ -111,7 +126,7 @@ class LongRead:
     ) -> Job:
         """Continue `scan` right after its first step. `respond` gets the header and the chunks of the body.
 
-        If the budget is exhausted or the store is replaced, what was read so far is dropped, and the read waits
+        If the budget is exhausted or the scan cannot be finished, what was read so far is dropped, and the read waits
         without memory or a snapshot. Then `new_scan` reads the newest state. A delay keeps it linearizable.
         """
         context, node, expected_bytes = self.context, self.context.node, scan.expected_bytes
@@ -122,7 +137,7 @@ class LongRead:
             share = node.list_budget.begin_small(expected_bytes or 1, self.call.flow)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
-            must_restart = not share.granted
+            must_restart, must_pin = not share.granted, False
             while True:
                 if must_restart:
                     steps.close()
@@ -132,11 +147,11 @@ class LongRead:
                     scan = new_scan()
                     steps = first_step(scan)
                 chunks, started_s = [context.header_now()], node.now()
-                if not (yield from self._read(scan, steps, share)):
+                if not (yield from self._read(scan, steps, share, must_pin)):
                     return
                 if scan.is_done:
                     break
-                must_restart = True
+                must_restart = must_pin = True
             node.slow_requests.note("reads", 1, node.now() - started_s)
             if not self.is_still_permitted():
                 return
@@ -148,9 +163,16 @@ class LongRead:
         self.note_sent(sum(map(len, chunks)), share)
         respond(chunks, share.release)
 
-    def _read(self, scan: Scan, steps: Steps[None], share: BudgetShare) -> Generator[Signal | float | None, None, bool]:
-        """Run `on_snapshot` within the budget. Returns False if the call has ended."""
-        with closing(on_snapshot(self.context.node.backend, scan, steps)) as reading:
+    def _read(
+        self, scan: Scan, steps: Steps[None], share: BudgetShare, must_pin: bool
+    ) -> Generator[Signal | float | None, None, bool]:
+        """Run the remaining steps within the budget. Returns False if the call has ended."""
+        backend = self.context.node.backend
+        if isinstance(scan, RangeScan) and not must_pin:
+            reading = on_newest(backend, scan, steps)
+        else:
+            reading = on_snapshot(backend, scan, steps)
+        with closing(reading):
             for _ in reading:
                 yield None
                 while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):

@@ -1,4 +1,4 @@
-"""A Range in small steps, on one snapshot.
+"""A Range in small steps, at one revision.
 
 A scan has two phases. *Collect* walks the interval until it has what the query needs. If a limit ends that early, the
 remaining keys are only *counted*: with the block counters where a block is completely inside the interval, one by one
@@ -6,8 +6,8 @@ at its edges, and for a past revision also with the events since then, each of w
 a known amount. A later page of a list starts from the count of an earlier one instead (list_counts.py).
 
 Between two steps a scan holds no cursor, only the key to continue from. So `txn` may be replaced by another transaction
-on the same snapshot. The first step uses the shared read transaction, and only a longer scan pins a snapshot. A step is
-limited by keys and bytes, so the same data always gives the same steps, unless it has to be read from disk.
+on the same snapshot, or on a later state unless the scan `is_overtaken`. A step is limited by keys and bytes, so the
+same data always gives the same steps, unless it has to be read from disk.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class RangeScan:
         state.check_readable(query.revision)
         self._state = state
         self.txn = txn
-        """May be replaced between steps by another transaction on the same snapshot."""
+        """May be replaced between steps."""
         self.query = query
         self._newest = newest
         self._revision = query.revision or newest
@@ -170,6 +170,11 @@ class RangeScan:
             yield
         self._note_count()
         self.is_done = True
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Its revision was compacted after it began, so the newest state may lack what it has yet to read."""
+        return self._revision < self._state.compacted_revision
 
     @property
     def is_joined(self) -> bool:
@@ -437,7 +442,7 @@ class RangeScan:
                 if record < newer:
                     count += len(record) > HEADER_BYTES
                 else:
-                    stored = older_stored(self.txn, tables, key, record, self._revision)
+                    stored = older_stored(self.txn, tables, key, record, revision)
                     if stored is not None:
                         count += 1
                         bytes_left -= len(stored)
@@ -457,7 +462,10 @@ class RangeScan:
         events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         timer = StepTimer()
         events, compacted = self._state.tables.events, self._state.compacted_revision
+        later = newer_than(self._newest)
         for revision, event in events.since(self.txn, self._resume_event, compacted, self._newest):
+            if revision >= later:  # the block counters were read before it
+                break
             key, change = live_change(event)
             if key >= start and (end is None or key < end):
                 self._count -= change

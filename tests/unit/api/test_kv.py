@@ -114,10 +114,10 @@ def test_a_range_without_leader_or_quorum_is_rejected(fake_node: FakeNode, kv: A
     assert invoke(kv.range, serializable).failure is None
 
 
-def test_long_range_reads_one_snapshot_and_releases_it(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+def test_long_range_reads_one_revision_without_a_pin(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
     """G-13, RNG-20: what is written between two steps is not seen."""
     call = invoke(kv.range, ALL)
-    assert (call.replies, fake_node.backend.pin_count, len(fake_node.tasks)) == ([], 1, 1)
+    assert (call.replies, fake_node.backend.pin_count, len(fake_node.tasks)) == ([], 0, 1)
     fake_node.put(b"later")
     fake_node.apply((Kind.DELETE_RANGE, raw(rpc_pb2.DeleteRangeRequest(key=b"9"))))
 
@@ -130,6 +130,37 @@ def test_long_range_reads_one_snapshot_and_releases_it(fake_node: FakeNode, kv: 
     assert fake_node.slow_requests.total == 0
 
 
+def compact_all(fake_node: FakeNode) -> int:
+    """Updates a key, and removes all earlier revisions. Returns the new one."""
+    fake_node.put(b"9")
+    store = fake_node.store
+    fake_node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=store.current_revision))))
+    store.compaction.remove_batch(fake_node.backend.begin_write())
+    return store.current_revision
+
+
+def test_overtaken_range_starts_again_only_once(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+    call = invoke(kv.range, ALL)
+    revision = compact_all(fake_node)
+    while not fake_node.backend.pin_count:
+        fake_node.scheduler.run(max_steps=1)
+    compact_all(fake_node)
+
+    fake_node.run_steps()
+
+    response = rpc_pb2.RangeResponse.FromString(call.replies[0])
+    assert (len(response.kvs), response.count) == (small_steps, small_steps)
+    assert response.header.revision == response.kvs[-1].mod_revision == revision
+    assert fake_node.backend.pin_count == 0
+
+
+def test_overtaken_range_of_a_past_revision_is_rejected(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+    call = invoke(kv.range, rpc_pb2.RangeRequest(key=b"\x00", range_end=b"\x00", revision=small_steps + 1))
+    compact_all(fake_node)
+    fake_node.run_steps()
+    assert call.failure == (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
+
+
 def test_slow_range_is_counted(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
     """G-59."""
     invoke(kv.range, ALL)
@@ -138,8 +169,12 @@ def test_slow_range_is_counted(fake_node: FakeNode, kv: Any, small_steps: int) -
     assert fake_node.slow_requests.total == 1
 
 
-def test_cancelled_long_range_releases_its_snapshot(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
-    call = invoke(kv.range, ALL)
+ALL_IN_TXN = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=ALL)])
+
+
+def test_cancelled_long_read_releases_its_snapshot(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+    call = invoke(kv.txn, ALL_IN_TXN)
+    assert fake_node.backend.pin_count == 1
     call.cancelled = True
     fake_node.run_steps()
     assert (call.replies, fake_node.backend.pin_count) == ([], 0)
@@ -154,16 +189,16 @@ def test_a_rejected_range_holds_no_snapshot(fake_node: FakeNode, kv: Any, small_
     assert (fake_node.backend.pin_count, fake_node.tasks) == (0, [])
 
 
-def test_long_range_is_rejected_while_all_pins_are_in_use(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+def test_long_txn_is_rejected_while_all_pins_are_in_use(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
     """The rest is served once snapshots are free."""
     pins = [fake_node.backend.pin() for _ in range(MAX_PINS)]
-    call = invoke(kv.range, ALL)
+    call = invoke(kv.txn, ALL_IN_TXN)
     assert call.failure == STORE_BUSY
     for pin in pins:
         pin.close()
-    call = invoke(kv.range, ALL)
+    call = invoke(kv.txn, ALL_IN_TXN)
     fake_node.run_steps()
-    assert rpc_pb2.RangeResponse.FromString(call.replies[0]).count == small_steps
+    assert rpc_pb2.TxnResponse.FromString(call.replies[0]).responses[0].response_range.count == small_steps
 
 
 def test_read_only_txn_compares_many_keys_in_steps(
