@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from enum import Enum
 
-from .quorum import VoteResult, joint_value, joint_vote, majority_value
+from .quorum import VoteResult, majority_value, majority_vote
 from .types import ConfState, Index, NodeId
 
 
@@ -183,11 +183,10 @@ class Progress:
 
 class Tracker:
     __slots__ = (
-        "_incoming",
         "_max_inflight_bytes",
         "_max_inflight_msgs",
-        "_outgoing",
         "_self_id",
+        "_voting",
         "conf",
         "peers",
         "progress",
@@ -205,18 +204,16 @@ class Tracker:
         self.peers: tuple[NodeId, ...] = ()
         """All members but this one, in order of id."""
         self.voters: frozenset[NodeId] = frozenset()
-        """Voters of both halves of a joint configuration."""
         self.votes: dict[NodeId, bool] = {}
         """Responses in the current election. Only the first response of a member counts."""
-        self._incoming: list[Progress] = []
-        self._outgoing: list[Progress] = []
+        self._voting: list[Progress] = []
 
     def switch(self, conf: ConfState, next_index: Index) -> None:
         """Switch to a configuration. Members that stay keep their Progress; new ones are probed at next_index."""
         known = self.progress
         self.progress = {}
         learners = set(conf.learners)
-        self.voters = frozenset(conf.voters) | frozenset(conf.voters_outgoing)
+        self.voters = frozenset(conf.voters)
         for node_id in sorted(self.voters | learners):
             progress = known.get(node_id)
             if progress is None:
@@ -229,44 +226,34 @@ class Tracker:
             self.progress[node_id] = progress
         self.conf = conf
         self.peers = tuple(node_id for node_id in self.progress if node_id != self._self_id)
-        self._incoming = [self.progress[node_id] for node_id in conf.voters]
-        self._outgoing = [self.progress[node_id] for node_id in conf.voters_outgoing]
+        self._voting = [self.progress[node_id] for node_id in conf.voters]
 
     @property
     def is_single_voter(self) -> bool:
         """This node alone is the quorum."""
-        return not self._outgoing and self.conf.voters == (self._self_id,)
+        return self.conf.voters == (self._self_id,)
 
     def is_quorum_with(self, other: NodeId) -> bool:
         """This node and that one are a quorum."""
         votes = {self._self_id: True, other: True}
-        return joint_vote(self.conf.voters, self.conf.voters_outgoing, votes) is VoteResult.WON
+        return majority_vote(self.conf.voters, votes) is VoteResult.WON
 
     def committed(self) -> Index:
         """Highest index that a quorum has on disk."""
-        incoming = self._incoming
-        if self._outgoing:
-            return joint_value([p.match for p in incoming], [p.match for p in self._outgoing])
-        if len(incoming) == 1:
-            return incoming[0].match
-        return majority_value([p.match for p in incoming])
+        voting = self._voting
+        if len(voting) == 1:
+            return voting[0].match
+        return majority_value([p.match for p in voting])
 
     def confirmed_round(self) -> int:
         """Highest ReadIndex round that a quorum has acknowledged."""
-        return joint_value(
-            [p.read_round for p in self._incoming],
-            [p.read_round for p in self._outgoing],
-        )
+        return majority_value([p.read_round for p in self._voting])
 
     def quorum_active(self) -> bool:
         """A quorum has responded since the `recent_active` flags were last cleared."""
-        active = joint_value(
-            [int(p.recent_active) for p in self._incoming],
-            [int(p.recent_active) for p in self._outgoing],
-        )
-        return active > 0
+        return majority_value([int(p.recent_active) for p in self._voting]) > 0
 
     def record_vote(self, node_id: NodeId, granted: bool) -> VoteResult:
         """Record a response and return the result so far. Responses of members without a vote do not count."""
         self.votes.setdefault(node_id, granted)
-        return joint_vote(self.conf.voters, self.conf.voters_outgoing, self.votes)
+        return majority_vote(self.conf.voters, self.votes)

@@ -1,8 +1,6 @@
 """Majorities: what more than half of the voters have, and who has won a vote.
 
-An empty set of voters agrees to everything: its commit index is UNLIMITED and its vote is WON. So a configuration that
-is not joint can be treated as a joint one with an empty second half. In a joint configuration both majorities must
-agree (thesis §4.3).
+An empty set of voters agrees to everything: its commit index is UNLIMITED and its vote is WON.
 """
 
 from __future__ import annotations
@@ -29,10 +27,6 @@ def majority_value(values: Iterable[int]) -> int:
     return ordered[(count - 1) // 2]
 
 
-def joint_value(incoming: Iterable[int], outgoing: Iterable[int]) -> int:
-    return min(majority_value(incoming), majority_value(outgoing))
-
-
 def majority_vote(voters: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> VoteResult:
     """The result so far. votes: the votes received, True for yes."""
     needed = len(voters) // 2 + 1
@@ -48,14 +42,5 @@ def majority_vote(voters: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> V
     if yes >= needed:
         return VoteResult.WON
     if len(voters) - no < needed:
-        return VoteResult.LOST
-    return VoteResult.PENDING
-
-
-def joint_vote(incoming: tuple[NodeId, ...], outgoing: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> VoteResult:
-    first, second = majority_vote(incoming, votes), majority_vote(outgoing, votes)
-    if first is second:
-        return first
-    if VoteResult.LOST in (first, second):
         return VoteResult.LOST
     return VoteResult.PENDING

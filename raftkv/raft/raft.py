@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
-from .confchange import apply_change, check, decode_conf_change, encode_conf_change
+from .confchange import apply_change, check, decode_conf_change
 from .config import Config, Rng
 from .errors import (
     BadConfChange,
@@ -342,7 +342,6 @@ class Raft:
             if self.config.check_quorum and not self._check_quorum():
                 return
             self.lead_transferee = NOBODY  # a transfer has one election timeout to succeed
-            self._maybe_leave_joint()
         if self.heartbeat_elapsed >= self.config.heartbeat_ticks:
             self.heartbeat_elapsed = 0
             self._bcast_heartbeat()
@@ -552,8 +551,7 @@ class Raft:
             raise ProposalDropped("leadership transfer in progress")
 
     def _check_uncommitted_size(self, size_bytes: int) -> None:
-        """The first proposal always fits, or a large one could never be made. Empty ones always fit too, so that load
-        cannot keep the cluster in a joint configuration."""
+        """The first proposal always fits, or a large one could never be made. Empty ones always fit too."""
         uncommitted = self.uncommitted.size_bytes
         if size_bytes and uncommitted and uncommitted + size_bytes > self.config.max_uncommitted_bytes:
             raise ProposalDropped("too many uncommitted proposals")
@@ -837,8 +835,6 @@ class Raft:
     def on_applied(self, index: Index) -> None:
         self.log.applied_to(index)
         self.unapplied.free_to(index)
-        if self.tracker.conf.auto_leave and self.role is Role.LEADER:
-            self._maybe_leave_joint()
 
     # -- snapshots (Raft paper §7) -------------------------------------------------------------
 
@@ -851,7 +847,7 @@ class Raft:
             return False  # the response to the next heartbeat leads here again
         assert snapshot.index, "entries were removed from the log, but no snapshot replaces them"
         conf = snapshot.conf_state
-        if to not in {*conf.voters, *conf.voters_outgoing, *conf.learners}:
+        if to not in {*conf.voters, *conf.learners}:
             return False  # older than the member, which would ignore it; a newer snapshot must be created first
         progress.become_snapshot(snapshot.index)
         self._send(Message(MessageType.SNAP, to, snapshot=snapshot))
@@ -888,7 +884,7 @@ class Raft:
             check(conf)
         except BadConfChange as e:
             raise BadMessage(f"member {sender} sent a snapshot with an invalid configuration: {e}") from e
-        if self.id not in {*conf.voters, *conf.voters_outgoing, *conf.learners}:
+        if self.id not in {*conf.voters, *conf.learners}:
             return  # not meant for this node, which would lose its own configuration
         if log.matches(snapshot.index, snapshot.term):
             log.commit_to(snapshot.index)
@@ -911,14 +907,12 @@ class Raft:
         return admitted
 
     def _may_change_now(self, data: bytes) -> bool:
-        """One change at a time, and a joint configuration must be left before the next one (thesis §4.1, §4.3)."""
+        """One change at a time (thesis §4.1)."""
         try:
-            change = decode_conf_change(data)
+            decode_conf_change(data)
         except BadConfChange as e:
             raise ProposalDropped(f"invalid configuration change: {e}") from e
-        if self.pending_conf_index > self.log.applied:
-            return False
-        return change.leaves_joint == bool(self.tracker.conf.voters_outgoing)
+        return self.pending_conf_index <= self.log.applied
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
         """A committed change takes effect. Raises BadConfChange, in which case nothing changes."""
@@ -966,17 +960,6 @@ class Raft:
             self._send_append(peer, if_empty=not tracker.progress[peer].match)
         if self.read_only.waiting:
             self._respond_to_confirmed_reads()
-
-    def _maybe_leave_joint(self) -> None:
-        """Leader: leave a joint configuration that is marked auto_leave, once it is applied."""
-        conf = self.tracker.conf
-        if not conf.auto_leave or self.log.applied < self.pending_conf_index:
-            return
-        leave = Entry(0, 0, EntryType.CONF_CHANGE, encode_conf_change(ConfChange()))
-        try:
-            self.propose([leave])
-        except ProposalDropped:
-            return  # a transfer is in progress; the next leader does it, or this one if the transfer fails
 
     # -- leadership transfer (thesis §3.10) ----------------------------------------------------
     #

@@ -298,7 +298,7 @@ class RawNode:
     def can_change_conf(self) -> bool:
         """As leader: a membership change proposed now would enter the log."""
         raft = self._raft
-        return raft.pending_conf_index <= raft.log.applied and not raft.tracker.conf.voters_outgoing
+        return raft.pending_conf_index <= raft.log.applied
 
     @property
     def is_transferee(self) -> bool:

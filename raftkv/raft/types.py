@@ -59,20 +59,11 @@ class HardState(NamedTuple):
 
 
 class ConfState(NamedTuple):
-    """The members and their roles. Each tuple of ids is sorted and has no duplicates.
-
-    While a cluster moves from the configuration C_old to C_new (thesis §4.3), `voters` is C_new and `voters_outgoing`
-    is C_old. At all other times `voters_outgoing` is empty.
-    """
+    """The members and their roles. Each tuple of ids is sorted and has no duplicates."""
 
     voters: tuple[NodeId, ...] = ()
     learners: tuple[NodeId, ...] = ()
-    """Receive the log and do not vote. A learner is in neither set of voters."""
-    voters_outgoing: tuple[NodeId, ...] = ()
-    learners_next: tuple[NodeId, ...] = ()
-    """Outgoing voters that become learners when the joint configuration is left."""
-    auto_leave: bool = False
-    """The leader leaves the joint configuration as soon as it can."""
+    """Receive the log and do not vote. No member is a voter and a learner at the same time."""
 
 
 class ConfChangeType(IntEnum):
@@ -83,36 +74,14 @@ class ConfChangeType(IntEnum):
     """Adds a learner or demotes a voter."""
 
 
-class ConfChangeTransition(IntEnum):
-    AUTO = 0
-    """One change is made in a single step; several use a joint configuration, which the leader then leaves."""
-    JOINT_IMPLICIT = 1
-    """Always use a joint configuration, which the leader then leaves."""
-    JOINT_EXPLICIT = 2
-    """Always use a joint configuration, and stay in it until an empty ConfChange is proposed."""
+class ConfChange(NamedTuple):
+    """A proposed membership change."""
 
-
-class ConfChangeSingle(NamedTuple):
     type: ConfChangeType
     node_id: NodeId
     """0 changes nothing. A change that was rejected when it was applied is recorded like this."""
-
-
-class ConfChange(NamedTuple):
-    """A proposed membership change. Without changes and with AUTO, it leaves the joint configuration."""
-
-    changes: tuple[ConfChangeSingle, ...] = ()
-    transition: ConfChangeTransition = ConfChangeTransition.AUTO
     context: bytes = b""
     """Not read by this package. It holds names, URLs and the request id for `raftkv.state.membership`."""
-
-    @property
-    def leaves_joint(self) -> bool:
-        return not self.changes and self.transition is ConfChangeTransition.AUTO
-
-    @property
-    def uses_joint(self) -> bool:
-        return len(self.changes) > 1 or self.transition is not ConfChangeTransition.AUTO
 
 
 @dataclass(slots=True)

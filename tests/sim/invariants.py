@@ -180,5 +180,4 @@ class Invariants:
 
 
 def _is_majority(having: set[int], members: ConfState) -> bool:
-    halves = [half for half in (members.voters, members.voters_outgoing) if half]
-    return all(2 * len(having.intersection(half)) > len(half) for half in halves)
+    return not members.voters or 2 * len(having.intersection(members.voters)) > len(members.voters)

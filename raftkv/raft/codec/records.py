@@ -3,8 +3,7 @@
     hard state   version u8 | term u64 | vote u64 | commit u64
     entries      version u8 | count u32 | count x entry
       entry      term u64 | index u64 | type u8 | length u32 | data
-    conf state   version u8 | auto_leave u8 | 4 x count u16 | the ids, u64 each:
-                 voters, learners, voters_outgoing, learners_next
+    conf state   version u8 | reserved u8 = 0 | 2 x count u16 | reserved u32 = 0 | the ids, u64 each: voters, learners
     snapshot     version u8 | index u64 | term u64 | conf length u32 | conf state | data: the rest
 
 Each value has its own version number, because each may be read alone, years later, from a log. A configuration change
@@ -29,7 +28,7 @@ MAX_ENTRY_SIZE_BYTES: Final = 1 << 30
 _HARD_STATE: Final = struct.Struct(">BQQQ")
 _ENTRIES: Final = struct.Struct(">BI")
 _ENTRY: Final = struct.Struct(">QQBI")
-_CONF: Final = struct.Struct(">BBHHHH")
+_CONF: Final = struct.Struct(">BBHHI")
 _SNAPSHOT: Final = struct.Struct(">BQQI")
 _TYPES: Final = {int(kind): kind for kind in EntryType}
 
@@ -134,10 +133,9 @@ def check_sequence(entries: Sequence[Entry]) -> None:
 
 
 def encode_conf_state(conf: ConfState) -> bytes:
-    """12 bytes, and 8 per id. At most 65535 ids in each group."""
-    groups = conf[:4]
-    ids = [node_id for group in groups for node_id in group]
-    head = _CONF.pack(FORMAT_VERSION, conf.auto_leave, *map(len, groups))
+    """10 bytes, and 8 per id. At most 65535 ids in each group."""
+    ids = conf.voters + conf.learners
+    head = _CONF.pack(FORMAT_VERSION, 0, len(conf.voters), len(conf.learners), 0)
     return head + struct.pack(f">{len(ids)}Q", *ids)
 
 
@@ -145,22 +143,16 @@ def decode_conf_state(data: bytes) -> ConfState:
     """Raises WireError. `raftkv.raft` checks whether the groups of ids fit together."""
     if len(data) < _CONF.size:
         raise WireError(f"a configuration of {len(data)} bytes is too short")
-    version, auto_leave, *counts = _CONF.unpack_from(data)
+    version, reserved_byte, voters, learners, reserved = _CONF.unpack_from(data)
     check_version(version, "configuration")
-    total = sum(counts)
-    if auto_leave > 1 or len(data) != _CONF.size + 8 * total:
-        raise WireError(f"a configuration of {total} ids in {len(data)} bytes with auto_leave {auto_leave} is invalid")
+    total = voters + learners
+    if reserved_byte or reserved or len(data) != _CONF.size + 8 * total:
+        raise WireError(f"a configuration of {total} ids in {len(data)} bytes is invalid")
     ids = struct.unpack_from(f">{total}Q", data, _CONF.size)
-    groups = []
-    begin = 0
-    for count in counts:
-        group = ids[begin : begin + count]
+    for group in (ids[:voters], ids[voters:]):
         if any(a >= b for a, b in pairwise(group)) or 0 in group:
             raise WireError("the ids of a configuration must be sorted, unique and not 0")
-        groups.append(group)
-        begin += count
-    voters, learners, outgoing, learners_next = groups
-    return ConfState(voters, learners, outgoing, learners_next, bool(auto_leave))
+    return ConfState(ids[:voters], ids[voters:])
 
 
 # -- snapshot --------------------------------------------------------------------------------------------

@@ -99,10 +99,9 @@ class FullMembers:
             self._full_since_s = None
             if not self._reported_s:
                 return True
-        with_space = {each for each in conf_state.voters + conf_state.voters_outgoing if self._has_space(each, is_full)}
-        groups = (conf_state.voters, conf_state.voters_outgoing)
-        enough = all(2 * len(with_space.intersection(group)) > len(group) for group in groups if group)
-        return enough and (not is_full or self._transfer_leadership(with_space.intersection(conf_state.voters), now))
+        with_space = {each for each in conf_state.voters if self._has_space(each, is_full)}
+        enough = 2 * len(with_space) > len(conf_state.voters)
+        return enough and (not is_full or self._transfer_leadership(with_space, now))
 
     def _has_space(self, member_id: int, is_full: bool) -> bool:
         if member_id == self._own_id:

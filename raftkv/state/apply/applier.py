@@ -24,7 +24,7 @@ from raftkv.state.apply.errors import ApplyError, ResponseTooLarge
 from raftkv.state.apply.growth import batch_growth, reserve_bytes
 from raftkv.state.apply.handlers import Handlers, Scope
 from raftkv.state.apply.lineage import Lineage
-from raftkv.state.apply.member_change import change_members, decode_member_change, leave_joint
+from raftkv.state.apply.member_change import change_members, decode_member_change
 from raftkv.state.apply.responder import UNLIMITED, Responder
 from raftkv.state.apply.results import Applied, Response, Result
 from raftkv.state.apply.state_hash import NO_EVENTS, RecentHashes, mix, sum_of
@@ -241,10 +241,7 @@ class Applier:
         change, request = decode_member_change(entry.data)
         result: Result
         try:
-            if change.leaves_joint:
-                self.conf_state, body = leave_joint(self.conf_state), b""
-            else:
-                self.conf_state, body = change_members(txn, self._members, self.conf_state, change, request)
+            self.conf_state, body = change_members(txn, self._members, self.conf_state, change, request)
         except MembershipError as rejection:
             result = detached(rejection)
         else:

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft.confchange import apply_change, decode_conf_change
 from raftkv.raft.errors import BadConfChange
-from raftkv.raft.types import ConfChange, ConfChangeSingle, ConfChangeType
+from raftkv.raft.types import ConfChange, ConfChangeType
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.membership.errors import ImpossibleChange, TooManyLearners
 from raftkv.state.membership.members import Member, Members
@@ -62,37 +62,26 @@ def encode_member_change(
         max_learners=max_learners,
         is_strict=is_strict,
     )
-    single = ConfChangeSingle(_FOR_RAFT[operation], member_id)
-    return ConfChange((single,), context=context.SerializeToString())
+    return ConfChange(_FOR_RAFT[operation], member_id, context.SerializeToString())
 
 
 def decode_member_change(data: bytes) -> tuple[ConfChange, MemberChange]:
-    """Decode an entry's data. A change that leaves a joint configuration comes from Raft and has no operation.
-
-    Raises MalformedEntry if the data is not a change, or if its two parts do not match.
-    """
+    """Decode an entry's data. Raises MalformedEntry if it is not a change, or if its two parts do not match."""
     try:
         change = decode_conf_change(data)
         request = MemberChange.FromString(change.context)
     except (BadConfChange, DecodeError) as failure:
         raise MalformedEntry(f"a membership change of {len(data)} bytes cannot be read") from failure
-    if change == ConfChange():
-        return change, request
     if request.operation not in _FOR_RAFT:
         raise MalformedEntry(f"a membership change has the unknown operation {request.operation}: upgrade this raftkv")
     # Raft ignores a change of member 0, but the list of members would still get a new one.
     adds_zero = request.operation in _ADDITIONS and not request.member.ID
-    if adds_zero or change.changes != (ConfChangeSingle(_FOR_RAFT[request.operation], request.member.ID),):
+    if adds_zero or change.type is not _FOR_RAFT[request.operation] or change.node_id != request.member.ID:
         raise MalformedEntry(
-            f"a membership change contradicts itself: {list(change.changes)} for Raft, but operation "
+            f"a membership change contradicts itself: {change.type.name} of {change.node_id:x} for Raft, but operation "
             f"{request.operation} on member {request.member.ID:x} for the member list"
         )
     return change, request
-
-
-def leave_joint(conf_state: ConfState) -> ConfState:
-    """The configuration after a joint one. Raises ImpossibleChange, for instance if it was already left."""
-    return _next_conf_state(conf_state, ConfChange())
 
 
 def change_members(

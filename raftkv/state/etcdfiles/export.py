@@ -144,13 +144,8 @@ def _meta(meta: Mapping[bytes, bytes]) -> Iterator[Item]:
 
 def _conf_state(raw: bytes) -> bytes:
     conf = decode_conf_state(raw)
-    ids = {
-        "voters": conf.voters,
-        "learners": conf.learners,
-        "voters_outgoing": conf.voters_outgoing,
-        "learners_next": conf.learners_next,
-    }
-    return _as_json({**{name: each for name, each in ids.items() if each}, "auto_leave": conf.auto_leave})
+    ids = {"voters": conf.voters, "learners": conf.learners}
+    return _as_json({**{name: each for name, each in ids.items() if each}, "auto_leave": False})
 
 
 def _alarms(txn: ReadTxn, alarms: Table) -> Iterator[Item]:

@@ -98,11 +98,11 @@ def committed_by_minority() -> Iterator[Replacement]:
 
 @bug("a minority of the votes wins an election", faults="partition")
 def elected_by_minority() -> Iterator[Replacement]:
-    def joint_vote(incoming: tuple[int, ...], _outgoing: Any, votes: Mapping[int, bool]) -> VoteResult:
-        yes = sum(votes.get(each) is True for each in incoming)
-        return VoteResult.WON if 2 * yes >= len(incoming) - 1 else quorum.majority_vote(incoming, votes)
+    def minority_vote(voters: tuple[int, ...], votes: Mapping[int, bool]) -> VoteResult:
+        yes = sum(votes.get(each) is True for each in voters)
+        return VoteResult.WON if 2 * yes >= len(voters) - 1 else quorum.majority_vote(voters, votes)
 
-    yield progress, "joint_vote", joint_vote
+    yield progress, "majority_vote", minority_vote
 
 
 @bug(

@@ -6,7 +6,7 @@ caused, in order, then an empty line. Comments (#) belong to the block after the
     cluster N [of=M] [learners=4,5] [leader=I] [option=value ...]
                            voters 1..N of M nodes, with I as leader; prints the status
     tick I [times]         campaign I           propose I a b ...     read I context
-    conf I +4 -2 ~3 [joint|explicit]            add voter, remove, make learner; alone: leave joint
+    conf I +4|-4|~4                             add a voter, remove a member, or make it a learner
     transfer I to          forget I             leader I transfers; I reports all peers unreachable
     settle                 deliver and save until nothing happens
     run I                  let node I take its Readys; nothing is delivered
@@ -37,8 +37,6 @@ from raftkv.raft.confchange import decode_conf_change
 from raftkv.raft.errors import RaftError
 from raftkv.raft.types import (
     ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
     ConfChangeType,
     ConfState,
     Entry,
@@ -52,17 +50,13 @@ from tests.unit.raft.cluster import Cluster, FixedRng, Member
 _NAMES: Mapping[MessageType, str] = {kind: "Msg" + kind.name.title().replace("_", "") for kind in MessageType}
 _CHANGES = {"+": ConfChangeType.ADD_VOTER, "-": ConfChangeType.REMOVE, "~": ConfChangeType.ADD_LEARNER}
 _SIGNS = {kind: sign for sign, kind in _CHANGES.items()}
-_TRANSITIONS = {
-    "joint": ConfChangeTransition.JOINT_IMPLICIT,
-    "explicit": ConfChangeTransition.JOINT_EXPLICIT,
-}
 
 
 def show_entry(entry: Entry) -> str:
     text = f"{entry.index}@{entry.term}" if entry.index else ""
     if entry.type is EntryType.CONF_CHANGE:
-        singles = decode_conf_change(entry.data).changes
-        return f"{text} conf({' '.join(_SIGNS[s.type] + str(s.node_id) for s in singles) or 'leave'})".strip()
+        change = decode_conf_change(entry.data)
+        return f"{text} conf({_SIGNS[change.type]}{change.node_id})".strip()
     return f"{text} {entry.data.decode()}".strip()
 
 
@@ -72,12 +66,8 @@ def show_entries(entries: Iterable[Entry]) -> str:
 
 def show_conf(conf: ConfState) -> str:
     text = f"({' '.join(map(str, conf.voters))})"
-    if conf.voters_outgoing:
-        text += f"&({' '.join(map(str, conf.voters_outgoing))})"
     if conf.learners:
         text += f" learners=({' '.join(map(str, conf.learners))})"
-    if conf.learners_next:
-        text += f" next=({' '.join(map(str, conf.learners_next))})"
     return text
 
 
@@ -208,15 +198,8 @@ class Script:
         if not self._member(number).node.read_index(context.encode()):
             self._say(f"n{number} drops the read: no leader")
 
-    def do_conf(self, number: str, *words: str) -> None:
-        transition = ConfChangeTransition.AUTO
-        changes = []
-        for word in words:
-            if word in _TRANSITIONS:
-                transition = _TRANSITIONS[word]
-            else:
-                changes.append(ConfChangeSingle(_CHANGES[word[0]], int(word[1:])))
-        self._member(number).node.propose_conf_change(ConfChange(tuple(changes), transition))
+    def do_conf(self, number: str, change: str) -> None:
+        self._member(number).node.propose_conf_change(ConfChange(_CHANGES[change[0]], int(change[1:])))
 
     def do_transfer(self, number: str, to: str) -> None:
         self._member(number).node.transfer_leader(int(to))

@@ -14,8 +14,6 @@ from dataclasses import dataclass, field, replace
 from raftkv.raft.errors import ProposalDropped
 from raftkv.raft.types import (
     ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
     ConfChangeType,
     ConfState,
     Message,
@@ -97,7 +95,7 @@ class Invariants:
         term = member.node.term
         if self.leaders.setdefault(term, member.id) != member.id:
             raise AssertionError(f"two leaders in term {term}: n{self.leaders[term]}, n{member.id}")
-        voters = {*member.conf.voters, *member.conf.voters_outgoing}
+        voters = member.conf.voters
         assert member.id in voters, f"n{member.id} leads term {term}, but only {voters} vote"
         log = member.node._raft.log
         for index in range(log.first_index, max(self.applied, default=0) + 1):
@@ -270,12 +268,9 @@ class Simulator:
 
     def _change_membership(self, member: Member) -> None:
         rng = self.rng
-        changes = tuple(
-            ConfChangeSingle(rng.choice(list(ConfChangeType)), rng.randint(1, self.options.members))
-            for _ in range(rng.choice([0, 1, 1, 1, 2, 3]))
-        )
+        change = ConfChange(rng.choice(list(ConfChangeType)), rng.randint(1, self.options.members))
         try:
-            member.node.propose_conf_change(ConfChange(changes, rng.choice(list(ConfChangeTransition))))
+            member.node.propose_conf_change(change)
         except ProposalDropped:
             pass
 
@@ -308,7 +303,7 @@ class Simulator:
                     pass
                 continue
             conf = leader.conf
-            following = [self.cluster.members[i] for i in (*conf.voters, *conf.learners, *conf.voters_outgoing)]
+            following = [self.cluster.members[i] for i in (*conf.voters, *conf.learners)]
             if all(m.state == leader.state for m in following):
                 return
         raise AssertionError(f"no progress: {[m.node.status() for m in members]}")

@@ -34,7 +34,7 @@ from raftkv.raft.types import (
 
 U64 = st.integers(0, (1 << 64) - 1)
 IDS = st.frozensets(st.integers(1, (1 << 64) - 1), max_size=5).map(lambda ids: tuple(sorted(ids)))
-CONFS = st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans())
+CONFS = st.builds(ConfState, IDS, IDS)
 SNAPSHOTS = st.builds(Snapshot, U64, U64, CONFS, st.binary(max_size=40))
 HARD_STATES = st.builds(HardState, U64, U64, U64)
 
@@ -180,7 +180,7 @@ def test_encoding_never_changes() -> None:
     assert encode_entries([Entry(2, 3, EntryType.CONF_CHANGE, b"ab")]).hex() == (
         "01000000010000000000000002000000000000000301000000026162"
     )
-    assert encode_conf_state(ConfState((7,), auto_leave=True)).hex() == ("010100010000000000000000000000000007")
+    assert encode_conf_state(ConfState((7,), (9,))).hex() == "0100000100010000000000000000000000070000000000000009"
 
 
 def test_the_flag_for_entries_needs_entries() -> None:

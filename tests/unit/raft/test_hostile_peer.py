@@ -21,8 +21,7 @@ from tests.support.examples import examples
 SMALL = st.integers(0, 6)
 CONFS = st.builds(
     ConfState,
-    *([st.frozensets(st.integers(0, 4), max_size=3).map(lambda ids: tuple(sorted(ids)))] * 4),
-    st.booleans(),
+    *([st.frozensets(st.integers(0, 4), max_size=3).map(lambda ids: tuple(sorted(ids)))] * 2),
 )
 ENTRIES = st.lists(
     st.builds(Entry, SMALL, SMALL, st.sampled_from(EntryType), st.sampled_from([b"", b"x", b"\x01\0\0\1\0"])),

@@ -17,7 +17,6 @@ from raftkv.raft.rawnode import RawNode
 from raftkv.raft.storage import MemoryStorage
 from raftkv.raft.types import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     ConfState,
     Entry,
@@ -316,7 +315,7 @@ def committed_change(**options: Any) -> Solo:
     solo.node.campaign()
     solo.settle()
     solo.node.propose([b"a"])
-    solo.node.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.ADD_LEARNER, 2),)))
+    solo.node.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 2))
     solo.save(solo.node.ready())
     solo.node.tick()
     return solo
@@ -572,8 +571,8 @@ def test_rejected_membership_change_does_not_count_as_uncommitted() -> None:
     solo.node.campaign()
     solo.settle()
     for _ in range(3):
-        solo.node.propose_conf_change(ConfChange(context=b"leaves a joint configuration there is none of"))
-        solo.settle()
+        solo.node.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 2))
+    solo.settle()
     assert solo.node.status().uncommitted_bytes == 0
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.raft.progress import Tracker
-from raftkv.raft.quorum import VoteResult, joint_value, joint_vote, majority_value, majority_vote
+from raftkv.raft.quorum import VoteResult, majority_value, majority_vote
 from raftkv.raft.types import UNLIMITED, ConfState
 
 VALUES = st.lists(st.integers(0, 12), max_size=7)
@@ -37,28 +37,9 @@ def test_majority_value_equals_the_slow_version(values: list[int]) -> None:
     assert majority_value(values) == slow_majority_value(values)
 
 
-@given(VALUES, VALUES)
-def test_joint_value_is_reached_by_both_majorities(incoming: list[int], outgoing: list[int]) -> None:
-    """Thesis §4.3: agreement needs separate majorities of the old and the new configuration."""
-    value = joint_value(incoming, outgoing)
-    for half in (incoming, outgoing):
-        assert not half or sum(v >= value for v in half) * 2 > len(half)
-    assert value in (slow_majority_value(incoming), slow_majority_value(outgoing))
-
-
 @given(VOTERS, VOTES)
 def test_majority_vote_equals_the_slow_version(voters: tuple[int, ...], votes: dict[int, bool]) -> None:
     assert majority_vote(voters, votes) is slow_vote(voters, votes)
-
-
-@given(VOTERS, VOTERS, VOTES)
-def test_joint_vote_needs_both(incoming: tuple[int, ...], outgoing: tuple[int, ...], votes: dict[int, bool]) -> None:
-    halves = {slow_vote(incoming, votes), slow_vote(outgoing, votes)}
-    if VoteResult.LOST in halves:
-        expected = VoteResult.LOST
-    else:
-        expected = VoteResult.WON if halves == {VoteResult.WON} else VoteResult.PENDING
-    assert joint_vote(incoming, outgoing, votes) is expected
 
 
 @given(VALUES.filter(bool), st.data())
@@ -73,12 +54,10 @@ def test_progress_of_a_voter_never_lowers_the_result(values: list[int], data: st
     [
         (ConfState((1, 2, 3)), True),
         (ConfState((1, 3, 4), learners=(2,)), False),
-        (ConfState((1, 2, 3), voters_outgoing=(1, 2, 4)), True),
-        (ConfState((1, 2, 3), voters_outgoing=(1, 4, 5)), False),
-        (ConfState((1, 4, 5), voters_outgoing=(1, 2, 3)), False),
+        (ConfState((1, 2, 3, 4)), False),
     ],
 )
-def test_two_members_must_be_a_majority_of_both_halves(conf: ConfState, expected: bool) -> None:
+def test_two_members_must_be_a_majority_of_the_voters(conf: ConfState, expected: bool) -> None:
     tracker = Tracker(1, 1, 1)
     tracker.switch(conf, 1)
     assert tracker.is_quorum_with(2) is expected

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.raft.types import ConfChange, ConfChangeSingle, ConfChangeType, ConfState, Message, MessageType
+from raftkv.raft.types import ConfChange, ConfChangeType, ConfState, Message, MessageType
 from tests.unit.raft.cluster import Cluster, Member
 
 MAX_TICKS = 200
@@ -39,7 +39,7 @@ class LossyCluster(Cluster):
 
     def remove(self, leaver: Member) -> None:
         leader = self.elect()
-        leader.node.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver.id),)))
+        leader.node.propose_conf_change(ConfChange(ConfChangeType.REMOVE, leaver.id))
         self.settle()
 
     def knows(self, member: Member, leaver: Member) -> bool:

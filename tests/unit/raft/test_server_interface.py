@@ -17,7 +17,6 @@ from raftkv.raft.rawnode import RawNode
 from raftkv.raft.storage import MemoryStorage
 from raftkv.raft.types import (
     ConfChange,
-    ConfChangeSingle,
     ConfChangeType,
     ConfState,
     Entry,
@@ -122,30 +121,15 @@ def test_change_is_possible_once_the_last_one_is_applied() -> None:
     member = Member(applies=False)
     member.lead()
     assert member.may_change(), "its log was empty before its first entry"
-    member.node.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.ADD_LEARNER, 9),)))
+    member.node.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 9))
     member.run()
     assert not member.may_change()
     member.acknowledge(2)
     assert member.node.committed == 2
     assert not member.may_change(), "committed is not applied"
-    member.node.apply_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.ADD_LEARNER, 9),)))
+    member.node.apply_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 9))
     member.node.advance_apply(2)
     assert member.may_change()
-
-
-def test_no_other_change_in_a_joint_configuration() -> None:
-    member = Member()
-    member.lead()
-    change = ConfChange(
-        (ConfChangeSingle(ConfChangeType.ADD_VOTER, 8), ConfChangeSingle(ConfChangeType.REMOVE, TWO)),
-    )
-    member.node.propose_conf_change(change)
-    member.run()
-    member.acknowledge(2)
-    assert member.node.applied == 2
-    member.node.apply_conf_change(change)
-    assert member.node.status().conf_state.voters_outgoing
-    assert not member.may_change()
 
 
 # --- the commit index -------------------------------------------------------------------------------------------------
@@ -201,7 +185,7 @@ def test_snapshot_is_pending_until_it_is_installed() -> None:
 def test_a_change_that_is_applied_while_a_snapshot_is_saved_does_not_take_effect_again() -> None:
     """RF-45: the snapshot's configuration is newer. Here the new member has been removed since."""
     member = Member(applies=False)
-    add = ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, 4),))
+    add = ConfChange(ConfChangeType.ADD_VOTER, 4)
     entry = Entry(1, 1, EntryType.CONF_CHANGE, encode_conf_change(add))
     member.receive(MessageType.APP, term=1, entries=[entry], commit=1)
     conf = ConfState(voters=(ME, ONE, TWO))

@@ -76,7 +76,7 @@ def learner_counted(monkeypatch) -> None:
 
 def two_of_many_voters(monkeypatch) -> None:
     def is_quorum_with(tracker: Tracker, other: int) -> bool:
-        return other in tracker.voters and not tracker.conf.voters_outgoing
+        return other in tracker.voters
 
     monkeypatch.setattr(Tracker, "is_quorum_with", is_quorum_with)
 

@@ -187,8 +187,7 @@ def test_entry_carries_raft_and_membership_parts_of_change(harness: Harness) -> 
     harness.add("a", "http://z:1", "http://a:1")
     [change] = harness.proposed
     half = MemberChange.FromString(change.context)
-    [single] = change.changes
-    assert (single.type, single.node_id) == (ConfChangeType.ADD_VOTER, half.member.ID)
+    assert (change.type, change.node_id) == (ConfChangeType.ADD_VOTER, half.member.ID)
     assert (half.operation, half.number, list(half.member.peerURLs)) == (
         MemberChange.ADD,
         FIRST,

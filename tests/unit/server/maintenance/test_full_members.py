@@ -23,14 +23,14 @@ ME = 1
 class Cluster:
     """Acts as the node and its core."""
 
-    def __init__(self, *voters: int, outgoing: tuple[int, ...] = ()) -> None:
+    def __init__(self, *voters: int) -> None:
         self.is_leader = True
         self.lead = 2
         self.now_s = 100.0
         self.unreachable: set[int] = set()
         self.targets: list[int] = []
         self.reports: list[Any] = []
-        self.applier = SimpleNamespace(conf_state=ConfState(voters=voters or (1, 2, 3), voters_outgoing=outgoing))
+        self.applier = SimpleNamespace(conf_state=ConfState(voters=voters or (1, 2, 3)))
         self.members = SimpleNamespace(get=lambda each: each < 10 or None, was_removed=lambda each: each == 20)
         anything: Any = self
         self.full = FullMembers(
@@ -73,14 +73,6 @@ def test_unreachable_member_counts_as_full() -> None:
     cluster.unreachable = {2}
     assert cluster.check(1, is_full=False) == [True]
     cluster.full.on_report(3)
-    assert cluster.check(1, is_full=False) == [False]
-
-
-def test_joint_configuration_needs_both_majorities() -> None:
-    cluster = Cluster(1, 2, 3, outgoing=(1, 4, 5))
-    cluster.full.on_report(4)
-    assert cluster.check(1, is_full=False) == [True]
-    cluster.full.on_report(5)
     assert cluster.check(1, is_full=False) == [False]
 
 

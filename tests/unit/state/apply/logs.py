@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft.types import ConfChangeTransition, Entry
+from raftkv.raft.types import Entry
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.batch import Kind
 from tests.unit.state.apply.support import (
@@ -21,7 +21,6 @@ from tests.unit.state.apply.support import (
     disarm,
     entry,
     grant,
-    leave_entry,
     publish,
     put,
     raise_alarm,
@@ -92,7 +91,6 @@ CHANGES = st.one_of(
     st.tuples(st.sampled_from([Change.ADD, Change.ADD_LEARNER]), MEMBERS, URLS),
     st.tuples(st.sampled_from([Change.REMOVE, Change.PROMOTE]), MEMBERS),
 )
-TRANSITIONS = st.sampled_from([ConfChangeTransition.AUTO] * 3 + [ConfChangeTransition.JOINT_IMPLICIT])
 
 
 @st.composite
@@ -104,7 +102,5 @@ def logs(draw: st.DrawFn, keys: Sequence[bytes] = (b"a",)) -> list[Entry]:
 
 def _entries(index: int) -> st.SearchStrategy[Entry]:
     batch = st.lists(REQUESTS, max_size=5).map(lambda requests: entry(index, requests))
-    change = st.builds(
-        lambda change, transition: change_entry(index, *change, transition=transition), CHANGES, TRANSITIONS
-    )
-    return st.one_of(batch, batch, batch, change, change, st.just(leave_entry(index)), st.just(Entry(TERM, index)))
+    change = CHANGES.map(lambda change: change_entry(index, *change))
+    return st.one_of(batch, batch, batch, change, change, st.just(Entry(TERM, index)))

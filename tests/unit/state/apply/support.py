@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from raftkv.pb import peer_pb2, quota_pb2, rpc_pb2
 from raftkv.raft.codec.records import decode_conf_state, encode_conf_state
 from raftkv.raft.confchange import encode_conf_change
-from raftkv.raft.types import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType
+from raftkv.raft.types import ConfChange, ConfState, Entry, EntryType
 from raftkv.state.apply.alarms import Alarms
 from raftkv.state.apply.applier import Applier
 from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, encode_batch, requests_in
@@ -88,13 +88,10 @@ class Machine:
         """The next entry to apply."""
         return entry(self.applier.index + 1, requests)
 
-    def change(self, operation: Change.Operation.ValueType, member_id: int, *peer_urls: str, **options: Any) -> Applied:
+    def change(self, operation: Change.Operation.ValueType, member_id: int, *peer_urls: str) -> Applied:
         """Apply a membership change."""
-        next_entry = change_entry(self.applier.index + 1, operation, member_id, *peer_urls, **options)
+        next_entry = change_entry(self.applier.index + 1, operation, member_id, *peer_urls)
         return self.applier.apply([next_entry]).applied[0]
-
-    def leave_joint(self) -> Applied:
-        return self.applier.apply([leave_entry(self.applier.index + 1)]).applied[0]
 
     def stored_conf_state(self) -> ConfState:
         return decode_conf_state(self.stored(Meta.CONF_STATE))
@@ -172,20 +169,8 @@ def entry(index: int, requests: Sequence[Request]) -> Entry:
     return Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests, HASHED_RESPONSES))
 
 
-def change_entry(
-    index: int,
-    operation: Change.Operation.ValueType,
-    member_id: int,
-    *peer_urls: str,
-    transition: ConfChangeTransition = ConfChangeTransition.AUTO,
-) -> Entry:
-    change = encode_member_change(MEMBER_ID, index, operation, member_id, peer_urls)
-    return conf_entry(index, change._replace(transition=transition))
-
-
-def leave_entry(index: int) -> Entry:
-    """The entry that Raft proposes to leave a joint configuration."""
-    return conf_entry(index, ConfChange())
+def change_entry(index: int, operation: Change.Operation.ValueType, member_id: int, *peer_urls: str) -> Entry:
+    return conf_entry(index, encode_member_change(MEMBER_ID, index, operation, member_id, peer_urls))
 
 
 def conf_entry(index: int, change: ConfChange) -> Entry:

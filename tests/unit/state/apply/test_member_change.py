@@ -12,15 +12,7 @@ from hypothesis import strategies as st
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft.confchange import apply_change, check, decode_conf_change
-from raftkv.raft.types import (
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfState,
-    Entry,
-    EntryType,
-)
+from raftkv.raft.types import ConfChange, ConfChangeType, ConfState, Entry, EntryType
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.apply.member_change import decode_member_change, encode_member_change
@@ -47,9 +39,7 @@ from tests.unit.state.apply.support import (
     change_entry,
     conf_entry,
     entry,
-    leave_entry,
     outcome,
-    plain,
     publish,
     put,
     raise_alarm,
@@ -58,7 +48,6 @@ from tests.unit.state.apply.support import (
 SELF_URL = "http://127.0.0.1:2380"
 EIGHT = "http://eight:2380"
 NINE = "http://nine:2380"
-JOINT = ConfChangeTransition.JOINT_EXPLICIT
 
 
 def listed(*members: Member) -> list[rpc_pb2.Member]:
@@ -184,7 +173,6 @@ REJECTIONS: dict[str, tuple[Callable[[Machine], Applied], type[MembershipError]]
     "remove twice": (lambda machine: machine.change(Change.REMOVE, 5), MemberNotFound),
     "promote an unknown one": (lambda machine: machine.change(Change.PROMOTE, 9), MemberNotFound),
     "promote a voter": (lambda machine: machine.change(Change.PROMOTE, 8), MemberNotLearner),
-    "leave what is not joint": (lambda machine: machine.leave_joint(), ImpossibleChange),
 }
 """With voters 7 and 8, learner 6, and 5 removed."""
 
@@ -228,32 +216,6 @@ def test_last_voter_cannot_be_removed(machine: Machine) -> None:
     confirm(machine, ConfState(voters=(7,), learners=(8,)), SEVEN, Member(8, (EIGHT,), is_learner=True))
 
 
-# --- joint configurations ---------------------------------------------------------------------------------------------
-
-
-def test_joint_configuration_is_entered_and_left(machine: Machine) -> None:
-    """Thesis §4.3. The change that leaves it has no proposer. A second one is rejected."""
-    applied = machine.change(Change.ADD, 8, EIGHT, transition=JOINT)
-    assert applied.change is not None
-    assert applied.change.transition is JOINT
-    confirm(machine, ConfState((7, 8), (), (7,)), SEVEN, Member(8, (EIGHT,)))
-    assert outcome(machine.change(Change.ADD, 9, NINE).results[0]) is ImpossibleChange
-
-    left = machine.leave_joint()
-
-    assert (plain([left]), left.change) == ([(0, 0, [(0, b"")])], ConfChange())
-    confirm(machine, ConfState((7, 8)), SEVEN, Member(8, (EIGHT,)))
-    again = machine.leave_joint()
-    assert (plain([again]), again.change) == ([(0, 0, [ImpossibleChange])], None)
-
-
-def test_membership_errors_take_precedence_over_raft_errors(machine: Machine) -> None:
-    """RF-62: clients match on the text of the former."""
-    machine.change(Change.ADD, 8, EIGHT, transition=JOINT)
-    assert outcome(machine.change(Change.REMOVE, 9).results[0]) is MemberNotFound
-    assert outcome(machine.change(Change.ADD, 8, NINE).results[0]) is MemberExists
-
-
 # --- fatal errors -----------------------------------------------------------------------------------------------------
 
 
@@ -262,24 +224,17 @@ def context(operation: int, member_id: int, *urls: str) -> bytes:
     return Change(operation=operation, member=member).SerializeToString()
 
 
-def conf_change(*singles: tuple[ConfChangeType, int], context: bytes = b"") -> ConfChange:
-    return ConfChange(tuple(ConfChangeSingle(*each) for each in singles), context=context)
-
-
 VOTER, LEARNER, GONE = ConfChangeType.ADD_VOTER, ConfChangeType.ADD_LEARNER, ConfChangeType.REMOVE
 
 MALFORMED = {
-    "another type": conf_change((LEARNER, 8), context=context(Change.ADD, 8, EIGHT)),
-    "another member": conf_change((VOTER, 9), context=context(Change.ADD, 8, EIGHT)),
-    "promotion by removal": conf_change((GONE, 8), context=context(Change.PROMOTE, 8)),
-    "two changes": conf_change((VOTER, 8), (VOTER, 9), context=context(Change.ADD, 8, EIGHT)),
-    "no change": conf_change(context=context(Change.ADD, 8, EIGHT)),
-    "no operation": conf_change((VOTER, 8), context=context(Change.NONE, 8, EIGHT)),
-    "operation of a newer version": conf_change((VOTER, 8), context=context(5, 8, EIGHT)),
-    "no context": conf_change((VOTER, 8)),
-    "member 0 added": conf_change((VOTER, 0), context=context(Change.ADD, 0, EIGHT)),
-    "joint without change": ConfChange((), JOINT),
-    "context of other bytes": conf_change((VOTER, 8), context=b"\xff\xff"),
+    "another type": ConfChange(LEARNER, 8, context=context(Change.ADD, 8, EIGHT)),
+    "another member": ConfChange(VOTER, 9, context=context(Change.ADD, 8, EIGHT)),
+    "promotion by removal": ConfChange(GONE, 8, context=context(Change.PROMOTE, 8)),
+    "no operation": ConfChange(VOTER, 8, context=context(Change.NONE, 8, EIGHT)),
+    "operation of a newer version": ConfChange(VOTER, 8, context=context(5, 8, EIGHT)),
+    "no context": ConfChange(VOTER, 8),
+    "member 0 added": ConfChange(VOTER, 0, context=context(Change.ADD, 0, EIGHT)),
+    "context of other bytes": ConfChange(VOTER, 8, context=b"\xff\xff"),
 }
 
 
@@ -309,7 +264,7 @@ def test_random_bytes_are_a_change_or_rejected(data: bytes) -> None:
         change, request = decode_member_change(data)
     except MalformedEntry:
         return
-    assert change == ConfChange() or change.changes[0].node_id == request.member.ID
+    assert change.node_id == request.member.ID
 
 
 # --- any sequence -----------------------------------------------------------------------------------------------------
@@ -317,26 +272,19 @@ def test_random_bytes_are_a_change_or_rejected(data: bytes) -> None:
 STEPS = st.one_of(
     st.tuples(st.sampled_from([Change.ADD, Change.ADD_LEARNER]), st.integers(5, 9), st.integers(5, 9)),
     st.tuples(st.sampled_from([Change.REMOVE, Change.PROMOTE]), st.integers(5, 9)),
-    st.just(()),
 )
 
 
 @settings(max_examples=examples(60))
-@given(steps=st.lists(st.tuples(STEPS, st.sampled_from(ConfChangeTransition)), max_size=14))
-def test_members_and_configuration_always_match(
-    shared_machine: Machine, steps: list[tuple[tuple[Any, ...], ConfChangeTransition]]
-) -> None:
+@given(steps=st.lists(STEPS, max_size=14))
+def test_members_and_configuration_always_match(shared_machine: Machine, steps: list[tuple[Any, ...]]) -> None:
     """CL-53. Raft gets the same configuration from the changes that took effect."""
     machine = shared_machine
     machine.reset()
     conf_of_core = machine.applier.conf_state
-    for step, transition in steps:
-        index = machine.applier.index + 1
-        if step:
-            urls = [f"http://{step[2]}:2380"] if len(step) == 3 else []
-            next_entry = change_entry(index, step[0], step[1], *urls, transition=transition)
-        else:
-            next_entry = leave_entry(index)
+    for step in steps:
+        urls = [f"http://{step[2]}:2380"] if len(step) == 3 else []
+        next_entry = change_entry(machine.applier.index + 1, step[0], step[1], *urls)
         [applied] = machine.applier.apply([next_entry]).applied
 
         if applied.change is not None:
@@ -346,7 +294,7 @@ def test_members_and_configuration_always_match(
         assert conf == conf_of_core == machine.stored_conf_state()
         assert isinstance(applied.results[0], Exception) == (applied.change is None)
         assert {each.id for each in machine.members if not each.is_learner} == set(conf.voters)
-        assert {each.id for each in machine.members if each.is_learner} == {*conf.learners, *conf.learners_next}
+        assert {each.id for each in machine.members if each.is_learner} == set(conf.learners)
         assert not {each.id for each in machine.members} & set(machine.members.removed)
 
 

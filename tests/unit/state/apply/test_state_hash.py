@@ -36,7 +36,6 @@ from tests.unit.state.apply.support import (
     delete,
     entry,
     grant,
-    leave_entry,
     machines,
     outcome,
     put,
@@ -411,7 +410,7 @@ def _add_learner_for_consensus(machine: Machine) -> None:
         (_rename, change_entry(2, Change.ADD, 8, "http://eight:2380")),
         (_add_learner, change_entry(2, Change.PROMOTE, 9)),
         (_add_learner_for_consensus, change_entry(2, Change.ADD, 8, "http://eight:2380")),
-        (_add_learner_for_consensus, leave_entry(2)),
+        (_add_learner_for_consensus, change_entry(2, Change.REMOVE, 5)),
     ],
     ids=["listed member", "rejection", "configuration", "configuration that stays"],
 )
