@@ -37,6 +37,21 @@ class OtherBytes(_message.Message):
 Global___OtherBytes: _TypeAlias = OtherBytes  # noqa: Y015
 
 @_typing.final
+class Empty(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Empty: _TypeAlias = Empty  # noqa: Y015
+
+@_typing.final
 class VouchRequest(_message.Message):
     """Vouch: the call back. Which key does the responding process present when it calls with these ids?"""
 
@@ -596,21 +611,6 @@ class ReplaceRequest(_message.Message):
 Global___ReplaceRequest: _TypeAlias = ReplaceRequest  # noqa: Y015
 
 @_typing.final
-class ReplaceResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReplaceResponse: _TypeAlias = ReplaceResponse  # noqa: Y015
-
-@_typing.final
 class ForwardRequest(_message.Message):
     """Forward: a call that only the leader can serve. The response is the body of the client's response, without header."""
 
@@ -833,21 +833,6 @@ class ShareEventsRequest(_message.Message):
 Global___ShareEventsRequest: _TypeAlias = ShareEventsRequest  # noqa: Y015
 
 @_typing.final
-class ShareEventsResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ShareEventsResponse: _TypeAlias = ShareEventsResponse  # noqa: Y015
-
-@_typing.final
 class OpenCopyRequest(_message.Message):
     """A snapshot, fetched in chunks. The receiver sets the pace, and may request a chunk again."""
 
@@ -973,21 +958,6 @@ class CloseCopyRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CloseCopyRequest: _TypeAlias = CloseCopyRequest  # noqa: Y015
-
-@_typing.final
-class CloseCopyResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___CloseCopyResponse: _TypeAlias = CloseCopyResponse  # noqa: Y015
 
 @_typing.final
 class StateHashesRequest(_message.Message):
@@ -1177,21 +1147,6 @@ class HashContentRequest(_message.Message):
 Global___HashContentRequest: _TypeAlias = HashContentRequest  # noqa: Y015
 
 @_typing.final
-class HashContentResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___HashContentResponse: _TypeAlias = HashContentResponse  # noqa: Y015
-
-@_typing.final
 class DivergedRequest(_message.Message):
     """Diverged: that member's state differs from the others' from this index on. If it is the caller, it has stopped and
     will not be repaired, and its peers raise CORRUPT for it.
@@ -1216,21 +1171,6 @@ class DivergedRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DivergedRequest: _TypeAlias = DivergedRequest  # noqa: Y015
-
-@_typing.final
-class DivergedResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___DivergedResponse: _TypeAlias = DivergedResponse  # noqa: Y015
 
 @_typing.final
 class SalvageRequest(_message.Message):
@@ -1317,24 +1257,9 @@ class SalvageResponse(_message.Message):
 Global___SalvageResponse: _TypeAlias = SalvageResponse  # noqa: Y015
 
 @_typing.final
-class BeginRestoreRequest(_message.Message):
+class Upload(_message.Message):
     """The upload of a snapshot to the first pod of a new cluster (raftkv/tools/statefulset/restore_receiver.py)."""
 
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___BeginRestoreRequest: _TypeAlias = BeginRestoreRequest  # noqa: Y015
-
-@_typing.final
-class Upload(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
@@ -1355,18 +1280,3 @@ class Upload(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Upload: _TypeAlias = Upload  # noqa: Y015
-
-@_typing.final
-class RestoreResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RestoreResponse: _TypeAlias = RestoreResponse  # noqa: Y015

@@ -83,7 +83,7 @@ class Replacements:
         except (MembershipError, NodeError) as failure:
             call.fail(Code.ABORTED, f"{self._status_of(failure)[1]}. {_BY_ITSELF}")
         else:
-            call.reply(peer_pb2.ReplaceResponse().SerializeToString())
+            call.reply(b"")
         finally:
             self._in_flight.discard(lost.ID)
 

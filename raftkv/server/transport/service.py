@@ -312,15 +312,15 @@ class PeerService:
 
     def _hash_content(self, call: Call, request: peer_pb2.HashContentRequest) -> None:
         self._requests.hash_content(request)
-        call.reply(peer_pb2.HashContentResponse().SerializeToString())
+        call.reply(b"")
 
     def _diverged(self, call: Call, request: peer_pb2.DivergedRequest) -> None:
         self._requests.diverged(caller_of(call), request)
-        call.reply(peer_pb2.DivergedResponse().SerializeToString())
+        call.reply(b"")
 
     def _share_events(self, call: Call, request: peer_pb2.ShareEventsRequest) -> None:
         self._requests.keep_events(request.events)
-        call.reply(peer_pb2.ShareEventsResponse().SerializeToString())
+        call.reply(b"")
 
 
 class MessageReceiver:

@@ -199,7 +199,7 @@ class SnapshotServer:
         """Closing twice is not an error: the response to the first request may have been lost."""
         if request.copy_id in self._open:
             self._end_when_read(request.copy_id, received=request.received)
-        call.reply(peer_pb2.CloseCopyResponse().SerializeToString())
+        call.reply(b"")
 
     def _end_when_read(self, copy_id: int, received: bool | None) -> None:
         """Close the snapshot after the reads in progress, which use its file in threads."""
