@@ -27,7 +27,6 @@ FILES = (
     "backup.proto",
     "quota.proto",
     "inspect.proto",
-    "kubernetes.proto",
     "peer.proto",
     "etcdfiles.proto",
 )

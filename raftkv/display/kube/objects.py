@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.display.jsontext import MAX_SPACES, compact, parsed
-from raftkv.pb import kubernetes_pb2
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -54,10 +53,11 @@ def last_manager(value: bytes) -> str:
     """The field manager that last changed the object, or empty if unknown."""
     try:
         if value.startswith(_PROTOBUF):
-            envelope = kubernetes_pb2.Envelope.FromString(value[len(_PROTOBUF) :])
-            fields = kubernetes_pb2.Object.FromString(envelope.raw).metadata.managed_fields
-            found = [((each.time.seconds, each.time.nanos), each.manager) for each in fields]
-            return max(found)[1] if found else ""
+            from raftkv.display.kube.schema import parsed_envelope, parsed_metadata  # lazily, as in `_from_protobuf`
+
+            fields = parsed_metadata(parsed_envelope(value[len(_PROTOBUF) :]).raw).metadata.managedFields
+            _, name = max(((each.time.seconds, each.time.nanos), each.manager) for each in fields)
+            return name if isinstance(name, str) else ""
         if value.startswith(b"{"):
             entries = json.loads(value)["metadata"]["managedFields"]
             _, name = max((str(each.get("time", "")), str(each["manager"])) for each in entries)
@@ -89,13 +89,13 @@ def _from_json(value: bytes, mask: Mask) -> dict[str, Any] | None:
 
 def _from_protobuf(value: bytes, mask: Mask) -> dict[str, Any]:
     # Imported lazily, because few members ever need the schema.
-    from raftkv.display.kube.schema import named_fields, parsed_object
+    from raftkv.display.kube.schema import named_fields, parsed_envelope, parsed_object
 
-    envelope = kubernetes_pb2.Envelope.FromString(value[len(_PROTOBUF) :])
-    api_version, kind = envelope.type_meta.api_version, envelope.type_meta.kind
-    if not kind or envelope.content_encoding or (envelope.content_type and "protobuf" not in envelope.content_type):
+    envelope = parsed_envelope(value[len(_PROTOBUF) :])
+    api_version, kind = envelope.typeMeta.apiVersion, envelope.typeMeta.kind
+    if not kind or envelope.contentEncoding or (envelope.contentType and "protobuf" not in envelope.contentType):
         raise ValueError("the envelope holds no object in protobuf")
-    message: Any = parsed_object(api_version, kind, envelope.raw)
+    message = parsed_object(api_version, kind, envelope.raw)
     found = {"apiVersion": api_version, "kind": kind} | named_fields(message)
     if kind != "Secret":
         return found

@@ -45,6 +45,7 @@ _INLINE: Final = frozenset(
     }
 )
 """Messages whose fields Kubernetes inlines into the parent message."""
+_ENVELOPE: Final = "k8s.io.apimachinery.pkg.runtime.Unknown"
 _ANY_OBJECT: Final = "k8s.io.apimachinery.pkg.apis.meta.v1.PartialObjectMetadata"
 _MAX_BYTES: Final = 8 << 20
 _NANOS: Final = 10**9
@@ -72,13 +73,27 @@ def message_type(api_version: str, kind: str) -> type[Message] | None:
         return None
 
 
-def parsed_object(api_version: str, kind: str, data: bytes) -> Message:
+def parsed_envelope(data: bytes) -> Any:
+    """What follows "k8s\\0" in a stored value: the object's kind and bytes. Raises DecodeError, ValueError."""
+    found: Any = GetMessageClass(_pool().FindMessageTypeByName(_ENVELOPE)).FromString(data)
+    texts = (found.typeMeta.apiVersion, found.typeMeta.kind, found.contentEncoding, found.contentType)
+    if any(isinstance(each, bytes) for each in texts):
+        raise ValueError("the envelope is not UTF-8")
+    return found
+
+
+def parsed_metadata(data: bytes) -> Any:
+    """An object of any kind, in which only the metadata has names. Raises DecodeError."""
+    return GetMessageClass(_pool().FindMessageTypeByName(_ANY_OBJECT)).FromString(data)
+
+
+def parsed_object(api_version: str, kind: str, data: bytes) -> Any:
     """Only its metadata has names if the kind is unknown, or another release changed a field. Raises DecodeError."""
     known = message_type(api_version, kind)
     if known is not None:
         with suppress(DecodeError):
             return known.FromString(data)
-    return GetMessageClass(_pool().FindMessageTypeByName(_ANY_OBJECT)).FromString(data)
+    return parsed_metadata(data)
 
 
 def named_fields(message: Message) -> dict[str, Any]:

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
-
-from raftkv.pb import kubernetes_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -50,7 +49,7 @@ def _value(data: bytes, depth: int) -> Any:
 
 def _message(data: bytes, depth: int) -> dict[str, Any] | None:
     try:
-        return unknown_fields(kubernetes_pb2.Nothing.FromString(data), depth)
+        return unknown_fields(Empty.FromString(data), depth)
     except DecodeError:
         return None
 

@@ -12,10 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.display.kube.objects import last_manager, stored_object
-from raftkv.display.kube.schema import message_type
+from raftkv.display.kube.schema import message_type, parsed_envelope
 from raftkv.display.kube.secrets import LAST_APPLIED, Mask
 from raftkv.display.text import readable
-from raftkv.pb import kubernetes_pb2 as pb
 from tests.support.cli import Run
 
 KEY = b"/registry/x/default/web"
@@ -30,7 +29,8 @@ def new(kind: str, version: str = "v1", **fields: Any) -> Any:
 
 
 def enveloped(kind: str, version: str, raw: bytes) -> bytes:
-    return b"k8s\0" + pb.Envelope(type_meta=pb.TypeMeta(api_version=version, kind=kind), raw=raw).SerializeToString()
+    envelope = type(parsed_envelope(b""))(typeMeta={"apiVersion": version, "kind": kind}, raw=raw)
+    return b"k8s\0" + envelope.SerializeToString()
 
 
 def stored(kind: str, version: str = "v1", **fields: Any) -> bytes:
@@ -353,6 +353,14 @@ def test_no_value_raises_or_controls_the_terminal(start: bytes, rest: bytes) -> 
     assert all(each.isprintable() or each in "\n\t" or each > "\x9f" for each in text)
     text.encode()
     last_manager(start + rest).encode()
+
+
+def test_names_that_are_not_utf_8_are_not_shown() -> None:
+    raw = new("Pod", metadata={"managedFields": [{"manager": "helm"}]}).SerializeToString()
+    value = enveloped("Pod", "v1", raw)
+    assert last_manager(value.replace(b"helm", b"hel\xff")) == ""
+    for damaged in (value.replace(b"Pod", b"Po\xff"), value.replace(b"v1", b"v\xff"), value + b"\x22\x01\xff"):
+        assert stored_object(KEY, damaged, Mask(False)) is None
 
 
 @pytest.mark.parametrize(("half", "text"), [(rb"\ud800", r"\ud800"), (b"\xed\xa0\x80", r"\xed\xa0\x80")])

@@ -14,8 +14,7 @@ from itertools import cycle
 from pathlib import Path
 
 from raftkv.client import Client, EtcdError
-from raftkv.display.kube.schema import message_type
-from raftkv.pb import kubernetes_pb2
+from raftkv.display.kube.schema import message_type, parsed_envelope
 from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, url_of
 from tests.support.patience import PATIENCE_S
@@ -37,8 +36,8 @@ def deployment(image: str, replicas: int, manager: str) -> bytes:
     entry.fieldsV1.Raw = json.dumps({"f:spec": {"f:replicas": {}}}).encode()
     found.spec.replicas = replicas
     found.spec.template.spec.containers.add(name="web", image=image).ports.add(containerPort=8080)
-    envelope = kubernetes_pb2.Envelope(
-        type_meta=kubernetes_pb2.TypeMeta(api_version="apps/v1", kind="Deployment"), raw=found.SerializeToString()
+    envelope = type(parsed_envelope(b""))(
+        typeMeta={"apiVersion": "apps/v1", "kind": "Deployment"}, raw=found.SerializeToString()
     )
     return b"k8s\0" + envelope.SerializeToString()
 
