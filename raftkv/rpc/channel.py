@@ -117,11 +117,6 @@ class Channel:
         """The TLS handshake of the connection that is being set up."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
 
-    def connect(self) -> None:
-        """Connect now rather than at the first call. No effect while connecting, ready or backing off."""
-        if self.state is ChannelState.IDLE:
-            self._connect()
-
     async def look_up(self) -> None:
         """Resolve the host name for the next connection attempt, so that a slow name server uses up neither its timeout
         nor those of the calls. Raises RpcError."""

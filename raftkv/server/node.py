@@ -187,7 +187,6 @@ class Node:
         self.member_id = booted.member_id
         self.cluster_id = booted.cluster_id
         self.backend = booted.backend
-        self._machines = booted.machines
         self.store = booted.store
         self.lessor = booted.machines.lessor
         self.members = booted.members

@@ -107,7 +107,6 @@ class PeerService:
         """With the id of a member whose last stream to this one has closed."""
         self.unknown_called: Final[Hook[[int, Sequence[str]]]] = Hook()
         """With the id and the URLs of a caller that has this cluster's id, but is not in the member list."""
-        self.received_bytes = 0
         self.received_from: dict[int, int] = {}
         """Member -> bytes of messages; bounded by MAX_MEMBERS."""
         self.malformed_from: dict[int, int] = {}
@@ -259,7 +258,6 @@ class PeerService:
 
     def deliver(self, sender: int, data: bytes) -> None:
         """Raises WireError and BadMessage."""
-        self.received_bytes += len(data)
         _add(self.received_from, sender, len(data))
         message = protocol.unseal(data)
         if message.sender != sender:

@@ -243,7 +243,7 @@ def test_stream_starts_with_handshake_carrying_data_id(harness: Harness) -> None
     for each in sent:
         receiver.on_message(seal(each))
     assert harness.host.messages == sent
-    assert harness.service.received_bytes == sum(len(seal(each)) for each in sent)
+    assert harness.service.received_from == {PEER: sum(len(seal(each)) for each in sent)}
     assert call.status is None
 
 
