@@ -5,7 +5,7 @@ All packages may import this module; it imports nothing of raftkv.
 
 from typing import Final
 
-RAFTKV_VERSION: Final = "0.7.0"
+RAFTKV_VERSION: Final = "0.8.0"
 """The only place that states raftkv's version. Packages and images take it from here."""
 
 OLDEST_PEER: Final = "0.7.0"
