@@ -163,7 +163,7 @@ def _calls_served_without_a_leader(client: MemberClient, lease: int) -> dict[str
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 def test_calls_that_need_no_quorum_keep_working(new_cluster: Callable[..., Cluster], leads: bool) -> None:
-    """RF-70, G-20, G-21, G-22, MT-02, MT-27, CL-10, CL-24, CL-32, MT-40, L-34."""
+    """RF-70, G-20, G-21, G-22, MT-02, MT-27, CL-10, CL-24, CL-32, MT-40."""
     election_s = 2  # long enough for the setup; streams fail after three timeouts
     cluster = new_cluster(3, f"--election-timeout={election_s}000").start()
     survivor = cluster.leader() if leads else cluster.followers()[0]
@@ -187,7 +187,6 @@ def test_calls_that_need_no_quorum_keep_working(new_cluster: Callable[..., Clust
         assert (status.leader, list(status.errors)) == (0, ["etcdserver: no leader"])
         assert client.value(b"old/3", serializable=True) == b"3"
         assert list(client.members(linearizable=False).members) == members
-        assert client.leases() == {lease}
         after = client.hash_kv(revisions[-1])
         assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision)
         with WatchStream(client, b"old/", b"old0", start_revision=revisions[0]) as old:

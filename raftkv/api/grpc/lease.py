@@ -145,6 +145,10 @@ class LeaseService:
             call.reply(self._context.header_now() + result)
 
     def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, _message: bytes) -> None:
+        """Linearizable, unlike in etcd: the request cannot ask for that, and a stale list lacks live leases."""
+        self._context.authorise_up_to_date(call, self._context.auth.check_identity, self._start_list, call)
+
+    def _start_list(self, call: Call) -> None:
         start_unary(self._node.scheduler, call, self._list_leases(call))
 
     def _list_leases(self, call: Call) -> Steps[None]:

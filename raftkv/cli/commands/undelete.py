@@ -40,7 +40,7 @@ def undelete(session: Session) -> None:
     revision = args["rev"]
     if args.has("rev") and revision <= 0:
         raise CommandError(f"{revision} is not a revision", code=EXIT_BAD_ARGUMENTS)
-    # A member lists leases without asking a quorum, so they are fetched only after it has served a linearizable read.
+    # etcd and 0.7.0 list leases without asking a quorum, so they are fetched only after a linearizable read.
     leases = cache(lambda: frozenset(client.leases.list()))
     try:
         if args.has("at"):

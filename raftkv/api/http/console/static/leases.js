@@ -3,7 +3,7 @@
 import { call, decode } from "./api.js";
 import { h, show, table } from "./dom.js";
 import { keyLink } from "./place.js";
-import { data, read } from "./quorum.js";
+import { probed, read, setData } from "./quorum.js";
 import { counted, duration, hex, visible, integer } from "./text.js";
 
 const SHOWN = 100;
@@ -15,10 +15,12 @@ export function leases(root, fail) {
   const result = h("div", null, h("p", { class: "quiet" }, "Loading …"));
   const load = async () => {
     try {
+      if (await probed() === null) {
+        setData("outdated");
+        return show(result, h("p", null, "The leases are unknown without a quorum."));
+      }
       const all = (await read("lease/leases", {}, signal)).leases ?? [];
-      const rows = data.state === "outdated" // only the leader knows the details
-        ? all.slice(0, SHOWN).map((lease) => [h("code", null, hex(lease.ID)), "unknown", "unknown", "unknown"])
-        : await details(all.slice(0, SHOWN), signal);
+      const rows = await details(all.slice(0, SHOWN), signal);
       show(result, rows.length === 0
         ? h("p", null, "There are no leases.")
         : table(`${counted(all.length, "lease")}${all.length > SHOWN ? `, of which ${SHOWN} are shown` : ""}`,

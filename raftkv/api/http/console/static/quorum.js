@@ -30,12 +30,17 @@ async function confirmedRevision() {
 
 export const hasQuorum = () => confirmedRevision().then((revision) => revision !== null, () => false);
 
-// `call`, for all data that a view shows.
-export async function read(path, body, signal) {
+// `confirmedRevision`, for the current view.
+export function probed() {
   if (!probe || performance.now() - probe.sent > SHARED_MS) {
     probe = { sent: performance.now(), revision: data.state === "outdated" ? null : confirmedRevision() };
   }
-  const revision = await probe.revision;
+  return probe.revision;
+}
+
+// `call`, for all data that a view shows.
+export async function read(path, body, signal) {
+  const revision = await probed();
   const response = await call(path, body, signal);
   // A proxy may have sent the two requests to different members.
   if (revision === null || BigInt(response.header.revision) < revision) setData("outdated");
