@@ -11,6 +11,7 @@ No method waits, and none may be called from two threads concurrently.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -330,6 +331,10 @@ class RawNode:
     @property
     def applied(self) -> Index:
         return self._raft.log.applied
+
+    def entries_after(self, index: Index) -> list[Entry]:
+        """The rest of the log, committed or not. Raises Compacted."""
+        return self._raft.log.entries(index + 1, sys.maxsize)
 
     def status(self) -> Status:
         raft = self._raft

@@ -21,6 +21,7 @@ from raftkv.raft.config import Config as RaftConfig
 from raftkv.raft.rawnode import RawNode
 from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
+from raftkv.server.cluster.ending_leases import EndingLeases
 from raftkv.server.cluster.failover import Failover
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
@@ -275,11 +276,13 @@ class Node:
         """Held while the open store is being replaced."""
         self.defragmenter = Defragmenter(backend, self.scheduler, writers, self.checkpoints, fail, self._swap_lock)
         self._maintained.subscribe(self.scrubber.on_tick)
+        self._ending_leases = EndingLeases(self.rawnode, self.applier)
         self._lease_checkpoints = LeaseCheckpoints(
             self.raft,
             self.lessor,
             self.log_writer,
             self.disk,
+            self._ending_leases,
             timeout_s=config.request_timeout_s,
             is_enabled=config.feature_gates["LeaseCheckpoint"],
         )
@@ -500,7 +503,10 @@ class Node:
 
     def _make_ready_loop(self) -> None:
         raft, log, links = self.raft, self.log_writer, self.peer_manager.links
-        batcher = Batcher(raft, log, self.apply_queue, links, self._time_marks.before_own, self.scheduler)
+        before_batch: Hook[[]] = Hook()
+        withdraw_expiries = partial(self.lease_keeper.withdraw_outdated, self.proposals, self._ending_leases)
+        before_batch.subscribe(self._time_marks.before_own, withdraw_expiries)
+        batcher = Batcher(raft, log, self.apply_queue, links, before_batch.emit, self.scheduler)
         self.ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
         self.ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
         self.ready_loop.ran.subscribe(self._lease_checkpoints.advance)

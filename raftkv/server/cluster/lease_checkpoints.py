@@ -28,6 +28,7 @@ from raftkv.state.lease.errors import NotPrimaryLessor
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from raftkv.server.cluster.ending_leases import EndingLeases
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.maintenance.disk_space import DiskSpace
@@ -53,7 +54,15 @@ class _Reset:
 
 class LeaseCheckpoints:
     def __init__(
-        self, raft: RaftNode, lessor: Lessor, log: LogWriter, space: DiskSpace, *, timeout_s: float, is_enabled: bool
+        self,
+        raft: RaftNode,
+        lessor: Lessor,
+        log: LogWriter,
+        space: DiskSpace,
+        ending: EndingLeases,
+        *,
+        timeout_s: float,
+        is_enabled: bool,
     ) -> None:
         """`timeout_s`: how long a reset may take. `is_enabled`: the feature gate. Without it, the checkpoints of an
         earlier leader are still reset."""
@@ -62,6 +71,7 @@ class LeaseCheckpoints:
         self._lessor = lessor
         self._log = log
         self._space = space
+        self._ending = ending
         self._timeout_s = timeout_s
         self.is_enabled: Final = is_enabled
         self.lacked_space = False
@@ -99,11 +109,13 @@ class LeaseCheckpoints:
         if isinstance(result, Exception):
             return
         due = self._lessor.due_checkpoints(handled_until_s, LEASES_PER_ENTRY)
-        message = self._encode(due)
         # Slow or not, these are no longer due. Otherwise a slow disk would get one empty checkpoint after the other.
         is_slow = self._raft.loop.time() - handled_until_s > MAX_WRITE_S
-        if not due or is_slow:
+        if not due or is_slow or not self._leads:
             return
+        ending = self._ending.ids()
+        due = [(lease_id, remaining_s) for lease_id, remaining_s in due if lease_id not in ending]
+        message = self._encode(due)
         self.lacked_space = not self._space.fits_request(Kind.LEASE_CHECKPOINT, message)
         index = None if self.lacked_space else self._append(message)
         if index is not None:
@@ -111,15 +123,8 @@ class LeaseCheckpoints:
             self._unapplied = {lease_id for lease_id, _ in due}
 
     def on_applied(self, index: int) -> None:
-        """End the round, and reset what it got wrong: a checkpoint names only an id, which may have been revoked and
-        granted again just before it in the log."""
-        if not self._unapplied or index < self._saved_index:
-            return
-        now = self._raft.loop.time()
-        for lease_id in self._unapplied:
-            if self._lessor.is_checkpoint_too_short(lease_id, now):
-                self.reset(lease_id, now, lambda _error: None)
-        self._unapplied.clear()
+        if index >= self._saved_index:
+            self._unapplied.clear()
 
     # --- resetting ----------------------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import peer_pb2
 from raftkv.server.callbacks import Context
+from raftkv.server.cluster.ending_leases import EndingLeases, lease_ended_by
 from raftkv.state.apply.batch import Kind
 from raftkv.state.apply.results import Response, Result
 from raftkv.state.lease.errors import LeaseError
@@ -23,6 +24,7 @@ from raftkv.system.garbage import detached
 if TYPE_CHECKING:
     from raftkv.server.callbacks import Propose
     from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
+    from raftkv.server.consensus.proposals import Proposals
     from raftkv.state.lease.lessor import Lessor
 
 SCAN_INTERVAL_S: Final = 0.5
@@ -110,6 +112,20 @@ class LeaseKeeper:
             else:
                 self._postponed.add(lease_id)  # the lessor returns it again later
         self._checkpoints.save_due(min(now, self._handled_until_s))
+
+    def withdraw_outdated(self, proposals: Proposals, ending: EndingLeases) -> None:
+        """Call it before the queue enters the log. No expiry may follow the end of its lease (`ending_leases`)."""
+        queue = proposals.queue
+        if not self._in_flight or all(kind != Kind.LEASE_EXPIRE for kind, _ in queue):
+            return
+        ended, gone = ending.ids(), []
+        until_s = min(self._clock(), self._handled_until_s)
+        for kind, message in queue:
+            lease_id = lease_ended_by(kind, message)
+            is_expiry = kind == Kind.LEASE_EXPIRE
+            gone.append(is_expiry and (lease_id in ended or not self._lessor.has_expired(lease_id, until_s)))
+            ended.add(lease_id)
+        self._in_flight -= len(proposals.withdraw(gone))
 
     def _note_suspension(self, since_s: float, now: float) -> None:
         """After a suspension, handle the renewals that wait before the next scan. Not twice in a row: otherwise a

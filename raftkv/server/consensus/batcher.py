@@ -52,7 +52,7 @@ class Batcher:
         before_batch: Callable[[], None],
         scheduler: Scheduler,
     ) -> None:
-        """`before_batch` is called before this leader turns the queue into log entries. It may add to the queue."""
+        """`before_batch` is called before this leader turns the queue into log entries. It may change the queue."""
         self._raft = raft
         self._core = raft.core
         self._proposals = raft.proposals

@@ -131,6 +131,10 @@ class Proposals:
         return len(self._requests)
 
     @property
+    def queue(self) -> Sequence[tuple[int, bytes]]:
+        return self._requests
+
+    @property
     def pending(self) -> int:
         """Requests that clients wait for (etcd_server_proposals_pending)."""
         return len(self._requests) + sum(len(batch.waiters) for batch in self._in_flight.values())
@@ -285,14 +289,18 @@ class Proposals:
         Their context has an attribute `cancelled` that is True, as `rpc.service.Call` does.
         """
         gone = [is_abandoned(context) for _, context in self._waiters]
-        if any(gone):
-            abandoned = list(compress(self._waiters, gone))
+        self._fail(self.withdraw(gone), RequestTimedOut())
+
+    def withdraw(self, gone: list[bool]) -> list[Waiter]:
+        """Remove the queued requests for which `gone` is true. Returns their waiters, without calling them."""
+        withdrawn = list(compress(self._waiters, gone))
+        if withdrawn:
             kept = [not each for each in gone]
             self._requests = list(compress(self._requests, kept))
             self._waiters = list(compress(self._waiters, kept))
             self._since = list(compress(self._since, kept))
             self._bytes = sum(len(message) for _, message in self._requests)
-            self._fail(abandoned, RequestTimedOut())
+        return withdrawn
 
     def fail_batch(self, number: int, error: Exception) -> None:
         self._fail(self._in_flight.pop(number).waiters, error)

@@ -284,6 +284,11 @@ class Lessor:
         left_s = clock.deadline_s(self._lease(lease_id)) - now_s
         return math.ceil(left_s) - 1 if left_s > 0 else int(left_s)
 
+    def has_expired(self, lease_id: int, now_s: float) -> bool:
+        """Whether the lease exists, and its timer has run out. Only the leader has timers."""
+        lease = self._leases.get(lease_id)
+        return lease is not None and lease.expires_at_s <= now_s
+
     def expired(self, now_s: float, limit: int = EXPIRED_LIMIT, handled_until_s: float = math.inf) -> list[int]:
         """Expired leases, whose revoke the caller must propose. Those that still exist after 7 s are returned again.
         Empty on members that do not lead. `handled_until_s`: as for `renew`."""
@@ -298,13 +303,6 @@ class Lessor:
         """(lease id, remaining_s) of the checkpoints that were due at that time, unless the lease was renewed since.
         Each is returned once. Empty on members that do not lead."""
         return [] if self._clock is None else self._clock.checkpoints.take_due(as_of_s, limit)
-
-    def is_checkpoint_too_short(self, lease_id: int, now_s: float) -> bool:
-        """Whether this member leads, and the next leader would give the lease less time than it has left."""
-        lease = self._leases.get(lease_id)
-        if lease is None or self._clock is None:
-            return False
-        return 0 < lease.remaining_s < self._started_clock(now_s).deadline_s(lease) - now_s
 
     def _started_clock(self, now_s: float) -> ExpiryClock:
         clock = self._clock

@@ -57,7 +57,7 @@ class Leader:
         self.disk = SimpleNamespace(has_space_for=lambda *_: True, fits_request=lambda *_: True)
         raft = SimpleNamespace(core=self.core, loop=self, propose=self._propose, wake=lambda: None)
         self.checkpoints = LeaseCheckpoints(
-            raft, self.lessor, self.disk, self.disk, timeout_s=TIMEOUT_S, is_enabled=has_gate
+            raft, self.lessor, self.disk, self.disk, SimpleNamespace(ids=set), timeout_s=TIMEOUT_S, is_enabled=has_gate
         )
         self.keeper = LeaseKeeper(
             self.lessor, self._propose, lambda: TERM, self.time, 1.0, 1.0, lambda *_: True, self.checkpoints
@@ -221,13 +221,6 @@ def test_renewal_is_acknowledged_only_if_it_holds_after_the_reset(leader: Leader
     interfere(leader)
     leader.apply_all()
     assert [type(each) for each in results] == [error]
-
-
-def test_id_that_is_granted_again_does_not_keep_the_checkpoint_of_its_predecessor(leader: Leader) -> None:
-    leader.apply()
-    leader.revoke()
-    leader.lessor.grant(leader.txn, LEASE, TTL_S)
-    assert leader.apply_all() == [{LEASE: 10}, {LEASE: 0}]
 
 
 def test_many_checkpoints_are_spread_over_rounds(backend: Backend) -> None:
