@@ -2,7 +2,18 @@
 
 import pytest
 
-from tests.contract.support import COMPACTED, DELETE, FUTURE, Client, Connected, StartServer, prefix_end, rejected
+from tests.contract.support import (
+    COMPACTED,
+    DELETE,
+    FUTURE,
+    Client,
+    Connected,
+    StartServer,
+    delete_op,
+    prefix_end,
+    put_op,
+    rejected,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -52,6 +63,21 @@ def test_a_tombstone_at_the_revision_is_kept(client: Client, prefix: bytes) -> N
         stream.create(prefix, start_revision=gone)
         (event,) = stream.events(1)
     assert (event.type, event.kv.mod_revision) == (DELETE, gone)
+
+
+@pytest.mark.beyond_etcd("CMP-07: etcd keeps only one of the two")
+@pytest.mark.parametrize("step", [1, -1], ids=["delete first", "put first"])
+def test_a_key_that_changed_twice_at_the_revision_keeps_both_events(fresh: Client, step: int) -> None:
+    """CMP-07, W-12: only an open-ended delete may overlap a put."""
+    fresh.put(b"k")
+    revision = fresh.txn(success=[delete_op(b"k", b"\0"), put_op(b"k")][::step]).header.revision
+    fresh.put(b"a")
+    fresh.compact(revision, physical=True)
+    with fresh.watch() as stream:
+        stream.create(b"k", b"\0", start_revision=revision)
+        fresh.put(b"z")
+        assert [event.type == DELETE for event in stream.events(2)[:2]] == [True, False][::step]
+    assert fresh.range(b"k", revision=revision).count == (step == 1)
 
 
 def test_latest_version_of_each_key_survives(client: Client, prefix: bytes) -> None:

@@ -203,13 +203,12 @@ def _check_numbers(
         yield "the compact revision in memory is not the stored one"
     if compaction.pending:
         return
-    # CMP-07: of what is at or below the compact revision, only a key's newest survives, and tombstones only
-    # there.
+    # CMP-07: of what is below the compact revision, only a put survives, if it is the key's newest up to there.
     bound = pack_revision(max(compaction.finished, 0) + 1, 0)
     tombstones_from = pack_revision(max(compaction.finished, 0), 0)
     for key, record in records.items():
         old = [revision for revision in history.get(short_key(key), []) if revision < bound]
-        if len(old) + (record < bound) > 1:
+        if old and min(old) < tombstones_from and len(old) + (record < bound) > 1:
             yield f"compaction left superseded revisions of {key[:40]!r}"
         if record < tombstones_from and not is_live(record):
             yield f"compaction left the tombstone of {key[:40]!r}"

@@ -300,7 +300,8 @@ class _KeyCounter:
     """Counts the keys that exist at the end of a history, without remembering all of them.
 
     Above the compact revision each key starts with version 1 and ends with a tombstone. Below, a finished compaction
-    has left one revision of each key. An unfinished one has left more, so there the keys are remembered.
+    has left one revision of each key. An unfinished one has left more, and so may any at the compact revision itself,
+    so there the keys are remembered.
     """
 
     __slots__ = ("_compacted", "_count", "_is_finished", "_old_keys")
@@ -314,7 +315,7 @@ class _KeyCounter:
     def add(self, main: int, kv: kv_pb2.KeyValue, is_tombstone: bool) -> None:
         if main > self._compacted:
             self._count += -1 if is_tombstone else kv.version <= 1  # version 0: a --bump-revision record
-        elif self._is_finished:
+        elif self._is_finished and main < self._compacted:
             self._count += not is_tombstone
         elif is_tombstone:
             self._old_keys.discard(kv.key)

@@ -3,8 +3,8 @@
 Reads of them are rejected as soon as it is scheduled. The steps then walk `events` from the old to the new compact
 revision, so the cost depends on the writes since the last compaction, not on the size of the store. An event at
 revision r supersedes the key's older revisions, which are removed from `history` and `events`. A tombstone below the
-compact revision is removed too, also from `current` if it is the key's newest record. A tombstone exactly at the
-compact revision stays until the next compaction, for watchers that start there.
+compact revision is removed too, also from `current` if it is the key's newest record. All events exactly at the
+compact revision stay until the next compaction, for watchers that start there.
 
 Invariant: every event before `_position` has been processed for the current compact revision. Processing an event twice
 changes nothing, so after a crash the work continues from the last committed position. Reads that started before have
@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, event_key
-from raftkv.state.mvcc.records import LAST_SUB, stored_at
+from raftkv.state.mvcc.records import LAST_SUB
 from raftkv.state.mvcc.state import NEVER, StoreState
 from raftkv.state.mvcc.userkeys import delete_record, get_record, key_work
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
@@ -78,7 +78,7 @@ class Compaction:
     def schedule(self, txn: WriteTxn, revision: int) -> None:
         """Sets the compact revision. The caller has checked that it is valid."""
         state = self._state
-        # Go back to the tombstones exactly at the old compact revision, which had to stay until now.
+        # Go back to the events exactly at the old compact revision, which had to stay until now.
         self._move(txn, min(self._position, pack_revision(max(state.compacted_revision, 0), 0)))
         state.tables.meta.put(txn, Meta.COMPACT_SCHEDULED, pack_u64(revision))
         self.unhashed = (state.compacted_revision, revision)
@@ -122,14 +122,12 @@ class Compaction:
         self._state.tables.meta.put(txn, Meta.COMPACT_POSITION, position)
 
     def _supersede(self, txn: WriteTxn, revision: bytes, key: bytes, *, drop: bool) -> None:
-        """Removes the revisions of `key` before `revision`. `drop`: that one too, which is a tombstone."""
+        """Removes the compacted revisions of `key` before `revision`. `drop`: that one too, which is a tombstone."""
         tables = self._state.tables
-        short, watchable = short_key(key), pack_revision(self._state.compacted_revision, 0)
+        # One transaction can change a key twice.
+        short, kept = short_key(key), min(revision, pack_revision(self._state.compacted_revision, 0))
         # A short loop: the key's event before this one has already removed all but one of them.
-        while (oldest := tables.history.get(txn, short)) is not None and oldest < revision:
-            # `history` has no checksums. Reads notice a missing event, but a watch does not if it is its first one.
-            if oldest >= watchable and event_key(stored_at(txn, tables, oldest)) != key:
-                raise tables.history.corrupt(f"revision {oldest.hex()} belongs to another key")
+        while (oldest := tables.history.get(txn, short)) is not None and oldest < kept:
             tables.events.delete(txn, oldest)
             if not tables.history.delete(txn, short, oldest):
                 raise tables.history.corrupt(f"revision {oldest.hex()} is out of order")

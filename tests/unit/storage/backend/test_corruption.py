@@ -390,8 +390,8 @@ def test_compaction_does_not_remove_an_event_that_watchers_still_need(tmp_path):
     assert txn.delete(b"second", pack_revision(2, 0), history.db)
     txn.put(b"second", pack_revision(3, 0), db=history.db)  # one bit differs
     store.schedule_compaction(backend.begin_write(), 3)
-    with pytest.raises(CorruptionError, match=r"table history: .* belongs to another key"):
-        store.compaction.remove_batch(backend.begin_write())
+    store.compaction.remove_batch(backend.begin_write())
+    assert backend.tables.events.get(backend.read(), pack_revision(3, 0)) is not None
     backend.close()
 
 
