@@ -82,6 +82,8 @@ class Inputs:
     """Feature gate name -> bool, from old flags only. --feature-gates is in `values`."""
     root_password: RootPassword | None = None
     """Apart from `values`, which are logged and shown."""
+    ignored_data_dir: tuple[Given, str] | None = None
+    """One that is named where it is not read, and why it is not."""
     notices: list[Notice] = field(default_factory=list)
     no_effect: dict[str, str] = field(default_factory=dict)
     """Name of a setting without effect -> why."""

@@ -80,6 +80,7 @@ def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence
     _pick_root_password(inputs, {name: environ[name] for name in for_password})
     _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
     _add_defaults(inputs, defaults, "default for this program name")
+    _check_data_dir_is_kept(inputs)
     inputs.root_password = inputs.root_password or _password_in_file(inputs)
     if inputs.root_password is None:
         reject_request_without_password(environ)
@@ -206,17 +207,34 @@ def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
         defaults.problems.raise_any()
     except StartError as why:
         raise ConfigError(f"{origin}: {why.text}", why.hint) from None
-    if "config-file" in inputs.values and _has_data_in_builtin_directory(inputs):
+    # Images before 0.2.0 applied no defaults if there was a configuration file, so that data is in NAME.etcd.
+    if "config-file" in inputs.values and _has_data(_builtin_directory(inputs)):
         defaults.values.pop("data-dir", None)
     for name, given in defaults.values.items():
         inputs.values.setdefault(name, Given(given.value, origin))
 
 
-def _has_data_in_builtin_directory(inputs: Inputs) -> bool:
-    """Images before 0.2.0 applied no defaults if there was a configuration file, so that data is in NAME.etcd."""
+def _check_data_dir_is_kept(inputs: Inputs) -> None:
+    """A new store in the default directory would hide the data in the named one, or be on no volume. A member that has
+    always run in the default directory goes on there."""
+    if inputs.ignored_data_dir is None:
+        return
+    (named, why), default = inputs.ignored_data_dir, inputs.values.get("data-dir")
+    used = _builtin_directory(inputs) if default is None else Path(default.value)
+    if not _has_data(used) and used.absolute() != Path(named.value).absolute():
+        instead = "data-dir in the configuration file" if "config-file" in inputs.values else env_name("data-dir")
+        hint = f"Set {instead} instead. To start an empty store in {used}, remove {named.origin}."
+        inputs.problems.add(ConfigError(f"{named.origin} names the data directory, but {why}", hint), "data-dir")
+
+
+def _builtin_directory(inputs: Inputs) -> Path:
     name = inputs.values["name"].value if "name" in inputs.values else SETTINGS["name"].default_value()
+    return Path(f"{name}.etcd")
+
+
+def _has_data(directory: Path) -> bool:
     try:
-        return exists(MemberPaths(Path(f"{name}.etcd")).member)
+        return exists(MemberPaths(directory).member)
     except OSError:
         return True  # opening it reports the cause
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftkv.config.durations import parse_duration
-from raftkv.config.inputs import Inputs
+from raftkv.config.inputs import Given, Inputs
 from raftkv.config.kinds import parse_list
 from raftkv.config.settings import SECOND_NS
 from raftkv.config.tables import SETTINGS
@@ -66,6 +66,8 @@ def reject_ignored(inputs: Inputs, name: str, value: Any, origin: str, why: str)
     `why`: the reason that `origin` is ignored.
     """
     kept = inputs.values.get(name)
+    if name == "data-dir" and value and kept is None:
+        inputs.ignored_data_dir = Given(value, origin), why
     if is_stricter(name, value) and (kept is None or not is_stricter(name, kept.value)):
         instead = f"{name} in the configuration file" if "config-file" in inputs.values else SETTINGS[name].env
         hint = f"Set {instead} instead. To run without this protection, remove {origin}."

@@ -209,3 +209,30 @@ def test_other_settings_beside_a_configuration_file_are_ignored(tmp_path) -> Non
     (tmp_path / "etcd.yml").write_text("name: a")
     flags = [f"--config-file={tmp_path}/etcd.yml", "--console=read-write", "--auth-token-ttl=900", f"{JWT},ttl=10m"]
     assert load(flags, {"ETCD_AUTO_TLS": "false", "ETCD_CERT_FILE": "", "ETCD_NAME": "b"}).name == "a"
+
+
+@pytest.mark.parametrize(
+    ("flags", "environ"),
+    [
+        ("--config-file=etcd.yml --data-dir=named", {}),
+        ("--config-file=etcd.yml", {"ETCD_DATA_DIR": "named"}),
+        ("", {"ETCD_DATADIR": "named"}),
+        ("", {"RAFTKV_DATA_DIR": "named"}),
+    ],
+)
+def test_no_store_is_created_beside_an_ignored_data_directory(
+    tmp_path, monkeypatch: pytest.MonkeyPatch, flags: str, environ: dict[str, str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    file = tmp_path / "etcd.yml"
+    file.write_text("name: default")
+    assert "names the data directory, but" in rejection(flags, **environ).text
+    assert "names the data directory, but" in rejection(flags, RAFTKV_DEFAULTS="--data-dir=image", **environ).text
+    assert load(flags.split(), environ | {"RAFTKV_DEFAULTS": f"--data-dir={tmp_path}/named"}).data_dir.name == "named"
+
+    (tmp_path / "default.etcd/member").mkdir(parents=True)
+    assert load(flags.split(), environ).data_dir.name == "default.etcd"
+    (tmp_path / "default.etcd/member").rmdir()
+
+    file.write_text("data-dir: chosen")
+    assert load(flags.split(), environ | {"ETCD_DATA_DIR": "chosen"}).data_dir.name == "chosen"

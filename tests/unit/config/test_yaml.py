@@ -53,13 +53,13 @@ def test_flags_and_variables_are_ignored_with_a_file_and_listed(file: Path) -> N
     """F-03."""
     file.write_text("name: n1")
     argv = [f"--config-file={file}", "--name=n2", "--experimental-initial-corrupt-check"]
-    config = load(argv, {"ETCD_DATA_DIR": "/elsewhere"})
+    config = load(argv, {"ETCD_WAL_DIR": "/elsewhere"})
     assert (config.name, str(config.data_dir)) == ("n1", "n1.etcd")
     (notice,) = config.notices
     assert notice.fields["ignored"] == [
         "flag --name",
         "flag --experimental-initial-corrupt-check",
-        "environment variable ETCD_DATA_DIR",
+        "environment variable ETCD_WAL_DIR",
     ]
 
 
