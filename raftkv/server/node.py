@@ -691,7 +691,7 @@ class Node:
         self._witness.start(self.applier.index)
         self._ticked.subscribe(self.samples.on_tick)
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.
-        if self.config.feature_gates["InitialCorruptCheck"] or self.alarms.active(CORRUPT):
+        if self.content_checks.is_due_at_start or self.alarms.active(CORRUPT):
             await self.content_checks.check_before_serving()
         await self.root_login.enforce()
         self.conditions.set(Condition.STARTING, False)

@@ -42,8 +42,8 @@ DEFAULT_INTERVAL_S: Final = 24 * 3600.0
 FIRST_CHECK_S: Final = 3600.0
 """After the start, so that members that are restarted daily are compared too."""
 SOON_S: Final = 420.0
-"""After a conversion of the store, and after a check that gave no result. It is no multiple of five minutes, the usual
-interval of compactions, some of which interrupt a check."""
+"""After a check that gave no result. It is no multiple of five minutes, the usual interval of compactions,
+some of which interrupt a check."""
 REPEAT_S: Final = 2.0
 """After a mismatch that is not settled."""
 POLL_S: Final = 0.05
@@ -78,6 +78,7 @@ class ContentChecks:
         self._compared_compaction = (0, 0)
         """The last revision whose compaction hash was compared, and with how many peers."""
         self._is_strict = config.feature_gates["InitialCorruptCheck"]
+        self.is_due_at_start = self._is_strict
         self._mismatch: Subject | None = None
         """Set if the last check found a difference."""
         self._named_s = now_s
@@ -104,6 +105,7 @@ class ContentChecks:
 
     def on_converted(self) -> None:
         """The data has valid checksums now, even if it was wrong."""
+        self.is_due_at_start = True
         self.check_within(SOON_S)
 
     @property

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from raftkv.api.errors import not_executed
 from raftkv.pb import auth_pb2, rpc_pb2
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.conditions import Condition
 from raftkv.server.errors import Corrupt, Diverged, Stopped
 from raftkv.server.integrity import content_checks, content_hashes
@@ -21,6 +23,7 @@ from raftkv.state.mvcc import hashkv
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_lease, pack_lease_id, pack_u64
 from tests.support.async_waiting import until
 from tests.support.probes import probe
+from tests.unit.server.in_process import support
 from tests.unit.server.in_process.support import Api, InProcessCluster, InProcessMember, MakeCluster
 
 KEY, VALUE = b"balance", b"1000 coins"
@@ -281,6 +284,21 @@ async def test_initial_check_ends_the_start_of_a_wrong_member(make_cluster: Make
     with pytest.raises(Corrupt):
         await cluster.restart(wrong)
     await assert_repaired_without_alarm(cluster, wrong)
+
+
+@pytest.mark.parametrize("is_wrong", [True, False])
+async def test_converted_store_is_compared_before_it_is_served(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, is_wrong: bool
+) -> None:
+    cluster = await with_key(make_cluster())
+    member = (await cluster.followers())[0]
+    if is_wrong:
+        change_value(member.node)
+    await member.stop()
+    monkeypatch.setattr(support, "boot", lambda *given: boot(*given)._replace(is_converted=True))
+    with pytest.raises(Corrupt) if is_wrong else nullcontext():
+        await cluster.restart(member)
+    assert member.node.content_checks.checked
 
 
 async def test_initial_check_without_a_majority_stops_the_member(make_cluster: MakeCluster) -> None:
