@@ -174,6 +174,7 @@ class Node:
         self.authenticator = Authenticator(
             loop, config, self.auth, self.applier, self.propose, self.linearizable, signed_tokens
         )
+        self._wal_end_index = self.rawnode.last_index
         self._apply_stage.applied.subscribe(self.authenticator.on_applied)
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
         self._prepare_repairs()
@@ -688,6 +689,7 @@ class Node:
         await self.replacements.await_promotion()
         while Condition.SALVAGED in self.conditions:
             await wait_running(self.stopped, self.config.heartbeat_interval_ms / 1000)
+        self.authenticator.forget_tokens_until(self._wal_end_index)
         self._witness.start(self.applier.index)
         self._ticked.subscribe(self.samples.on_tick)
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.

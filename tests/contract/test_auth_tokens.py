@@ -187,6 +187,19 @@ def test_unused_token_expires(start_server: StartServer, connected: Connected) -
         user.put(b"k")
 
 
+@pytest.mark.beyond_etcd("AU-43: etcd creates them again when it replays its WAL")
+def test_crash_revives_no_token(start_server: StartServer, connected: Connected) -> None:
+    """AU-43: the WAL does not show which tokens have expired."""
+    server = start_server(CHEAP_HASHES)
+    guarded = Guarded(connected(server))
+    root = guarded.login("root", "secret")
+    server.kill9()
+    server.start()
+    guarded.login("root", "secret").put(b"k")
+    with rejected(INVALID_TOKEN):
+        root.put(b"k")
+
+
 def test_restart_invalidates_simple_tokens_but_keeps_users(start_server: StartServer, connected: Connected) -> None:
     """AU-02, AU-43."""
     server = start_server(CHEAP_HASHES)

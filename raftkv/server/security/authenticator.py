@@ -177,6 +177,10 @@ class Authenticator:
         except InvalidAuthToken as rejection:
             return detached(rejection)
 
+    def forget_tokens_until(self, index: int) -> None:
+        """The replay of the WAL creates its tokens again, also those that had expired. `index`: where it ended."""
+        self._tokens.drop(lambda token, _user: _index_in(token) <= index)
+
     def on_applied(self, applied: int) -> None:
         enabled = self._auth.enabled
         while self._waiting and (self._waiting[0].entry <= applied or not enabled):
@@ -266,11 +270,11 @@ class Authenticator:
         if not self._auth.enabled:
             raise AuthNotEnabled
         user = self._auth.user(name)
-        if user is None:
-            raise AuthFailed
-        if user.options.no_password:
+        if user is not None and user.options.no_password:
             raise PasswordlessUser
-        raw, hashed = password.encode()[:MAX_PASSWORD_BYTES], user.password
+        # An unknown name must take as long as a wrong password. No password has this hash.
+        hashed = b"$2a$%02d$%s" % (self._config.bcrypt_cost, b"." * 53) if user is None else user.password
+        raw = password.encode()[:MAX_PASSWORD_BYTES]
         if not self._can_compare(name, hashed):
             raise AuthFailed
         right = self._right_passwords

@@ -8,6 +8,7 @@ part of the applied state.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 DEFAULT_TOKEN_TTL_S: Final = 300.0
@@ -36,8 +37,12 @@ class SimpleTokens:
 
     def drop_user(self, user: str) -> None:
         """Remove all tokens of a user."""
-        self._fresh = {token: owner for token, owner in self._fresh.items() if owner != user}
-        for token in [token for token, (owner, _) in self._living.items() if owner == user]:
+        self.drop(lambda _token, owner: owner == user)
+
+    def drop(self, is_gone: Callable[[str, str], bool]) -> None:
+        """Remove each token for which `is_gone(token, user)` is true."""
+        self._fresh = {token: user for token, user in self._fresh.items() if not is_gone(token, user)}
+        for token in [token for token, (user, _) in self._living.items() if is_gone(token, user)]:
             del self._living[token]
 
     def clear(self) -> None:

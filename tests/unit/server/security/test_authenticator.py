@@ -161,6 +161,24 @@ async def test_correct_password_yields_token(authenticator: Authenticator, node:
     assert (first.name, first.auth_revision) == ("alice", 5)
 
 
+async def test_unknown_name_costs_as_much_as_a_wrong_password(
+    authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """AU-40: or the time would reveal which names exist."""
+    costs: list[bytes] = []
+    check = bcrypt.checkpw
+
+    def counted(password: bytes, hashed: bytes) -> bool:
+        matches = check(password, hashed)
+        costs.append(hashed[4:6])
+        return matches
+
+    monkeypatch.setattr(bcrypt, "checkpw", counted)
+    for name, password in (("alice", "wrong"), ("nobody", "right"), ("nobody", "")):
+        assert await _rejection(authenticator, name, password) is AuthFailed
+    assert costs == [b"04"] * 3
+
+
 async def test_login_waiting_for_read_index_is_abandoned_with_its_client(
     authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
