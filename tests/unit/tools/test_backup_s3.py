@@ -585,9 +585,15 @@ def test_an_unusable_value_is_rejected_by_its_name(name: str, value: str) -> Non
         Settings(S3_KEYS | {"AWS_SERVER_SIDE_ENCRYPTION": "sse-c", name: value})
 
 
-def test_a_kms_key_without_its_algorithm_is_reported(caplog: pytest.LogCaptureFixture) -> None:
-    Settings(S3_KEYS | {"AWS_SSE_KMS_KEY_ID": "alias/backups"})
-    assert "no effect without AWS_SERVER_SIDE_ENCRYPTION=aws:kms" in caplog.text
+@pytest.mark.parametrize("name", ["AWS_SSE_KMS_KEY_ID", "AWS_SSE_CUSTOMER_KEY_BASE64"])
+@pytest.mark.parametrize("algorithm", ["", "AES256"])
+def test_a_key_without_its_algorithm_is_rejected(name: str, algorithm: str) -> None:
+    given = S3_KEYS | {name: "A" * 43 + "=", "AWS_SERVER_SIDE_ENCRYPTION": algorithm}
+    with pytest.raises(BackupError, match=f"^{name} is set, but") as caught:
+        Settings(given)
+    variable, _, needed = caught.value.hint.split()[1].rstrip(",").partition("=")
+    settings = Settings(given | {variable: needed})
+    assert settings.encryption or settings.customer_key
 
 
 # --- shared buckets ---------------------------------------------------------------------------------------------------

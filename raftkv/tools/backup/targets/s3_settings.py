@@ -6,7 +6,6 @@ No message here shows a value: it may be a secret in the wrong variable.
 from __future__ import annotations
 
 import base64
-import logging
 import re
 import ssl
 from collections.abc import Mapping
@@ -18,8 +17,6 @@ from urllib.parse import urlsplit
 from raftkv.config.env_files import client_value
 from raftkv.config.tidy import tidy
 from raftkv.tools.backup.errors import BackupError
-
-_log = logging.getLogger(__name__)
 
 _KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _SECRETS: Final = (*_KEYS, "AWS_SESSION_TOKEN", "AWS_SSE_CUSTOMER_KEY_BASE64")
@@ -119,7 +116,7 @@ class Settings:
             raise BackupError(f"{name} is not a known algorithm", f"Use one of {', '.join(_ENCRYPTIONS)}")
         for key, needed in (("AWS_SSE_KMS_KEY_ID", "aws:kms"), ("AWS_SSE_CUSTOMER_KEY_BASE64", "sse-c")):
             if key in self.variables and not algorithm.startswith(needed):
-                _log.warning("%s has no effect without %s=%s", key, name, needed)
+                raise BackupError(f"{key} is set, but would not encrypt anything", f"Set {name}={needed}, or remove it")
         if algorithm in ("", "sse-c"):
             return {}
         found: dict[str, object] = {"ServerSideEncryption": algorithm}
