@@ -73,7 +73,7 @@ def _queue(wait: Callable[[], object]) -> None:
 
 
 def _run(command: Sequence[str], held: Lock) -> int:
-    """The exit code of the command. SIGINT and SIGTERM reach the command instead of stopping this process."""
+    """The exit code of the command. A signal to stop ends the command first, while the lock is still held."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.token)}
     with recording_signals() as received:
         try:
@@ -82,7 +82,7 @@ def _run(command: Sequence[str], held: Lock) -> int:
             raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
         poll_s, was_terminated = MIN_POLL_S, False
         while (code := tree.poll()) is None:
-            if signal.SIGTERM in received:  # not SIGINT: a terminal sends that to the command too
+            if received - {signal.SIGINT}:  # a terminal sends that one to the command too
                 received.clear()
                 was_terminated = True
                 tree.terminate_command()
@@ -94,7 +94,7 @@ def _run(command: Sequence[str], held: Lock) -> int:
                 tree.terminate(GRACE_S)
                 hint = f"{command[0]} was terminated, because another holder may be running"
                 raise CommandError(lost.text, hint) from None
-        if was_terminated or signal.SIGTERM in received:
+        if was_terminated or received - {signal.SIGINT}:
             tree.terminate(GRACE_S)  # a shell dies without stopping its command, which would run on without the lock
     if code > 0 and program_name() == "etcdctl":
         raise CommandError(f"exit status {code}", code=code)

@@ -32,10 +32,11 @@ def stoppable() -> Iterator[None]:
 
 @contextmanager
 def recording_signals() -> Iterator[set[int]]:
-    """Inside the block, SIGINT and SIGTERM are only added to the set. An ignored one stays ignored for child processes
-    too."""
+    """Inside the block, the signals that ask a process to stop are only added to the set. An ignored one stays ignored
+    for child processes too."""
     received: set[int] = set()
-    numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if signal.getsignal(each) != signal.SIG_IGN]
+    stopping = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+    numbers = [each for each in stopping if signal.getsignal(each) != signal.SIG_IGN]
     handlers = {each: signal.signal(each, lambda number, _frame: received.add(number)) for each in numbers}
     try:
         yield received

@@ -259,10 +259,11 @@ def test_command_is_terminated_when_its_lock_is_lost(client: Client, endpoint: s
     assert "sh was terminated" in errors
 
 
-def test_sigterm_leaves_no_process_running_without_the_lock(client: Client, endpoint: str) -> None:
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT])
+def test_signal_leaves_no_process_running_without_the_lock(client: Client, endpoint: str, number: int) -> None:
     with _start(endpoint, "lock", "--ttl=3600", "l", "--", "sh", "-c", "sleep 90 & echo go; wait") as lock:
         assert lock.stdout.readline() == "go\n"
-        lock.terminate()
+        lock.send_signal(number)
         assert lock.communicate(timeout=60) == ("", "")
     assert (lock.returncode, client.count()) == (128 + signal.SIGTERM, 0)
 
