@@ -37,6 +37,8 @@ def stored_object(key: bytes, value: bytes, mask: Mask) -> dict[str, Any] | None
     try:
         found = _from_protobuf(value, mask) if value.startswith(_PROTOBUF) else _from_json(value, mask)
         if found is not None:
+            if found["kind"] != "Secret" and key.startswith(_REGISTRY_SECRETS):
+                raise ValueError("its kind is corrupt")
             _check_depth(found)
             return _with_readable_managers(found)
         is_other_json = value.startswith(b"{") and b"Secret" not in value

@@ -223,6 +223,13 @@ def test_a_value_without_secrets_is_not_masked(key: bytes, value: bytes, expecte
     assert not mask.has_met_secrets
 
 
+def test_a_secret_with_a_corrupt_kind_is_masked() -> None:
+    in_json = b'{"apiVersion":"v1","kind":"Secrft","data":{"password":"hunter2"}}'
+    for value in (in_json, stored("Secret", data={"password": b"hunter2"}).replace(b"Secret", b"Secrft")):
+        assert "hunter2" not in readable(SECRET_KEY, value, Mask(False))
+        assert "hunter2" in readable(SECRET_KEY, value, Mask(True))
+
+
 def test_a_config_map() -> None:
     config = stored("ConfigMap", data={"a.conf": "x = 1\ny = 2\n"}, binaryData={"b": b"\xff"}, immutable=True)
     assert "  a.conf: |\n    x = 1\n    y = 2" in readable(KEY, config, Mask(False))
