@@ -8,7 +8,9 @@ file.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from struct import Struct
 from typing import Final, NamedTuple
@@ -16,8 +18,10 @@ from typing import Final, NamedTuple
 import zstandard
 from google.protobuf.message import DecodeError
 
-from raftkv.pb import backup_pb2
-from raftkv.raft.codec.records import WireError
+from raftkv.pb import backup_pb2, peer_pb2
+from raftkv.raft.codec.records import WireError, decode_entries, encode_entries
+from raftkv.state.apply.batch import HASHED_RESPONSES, Kind, requests_in
+from raftkv.state.apply.errors import MalformedEntry
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, Identities, Recipients, encrypt, is_encrypted
 from raftkv.tools.backup.errors import CorruptBackup
 from raftkv.tools.backup.position import Position, position_after
@@ -27,6 +31,8 @@ _MAGIC_1: Final = b"raftkv backup log 1\n"
 _SUMMARY: Final = Struct(">Q4Q4Qqq")
 _DIGEST_BYTES: Final = 32
 _HEAD_BYTES: Final = len(_MAGIC) + _DIGEST_BYTES
+_NONCE: Final = re.compile(rb"\x1a\x10[A-Za-z]{16}")
+"""That field of a raftkvpb.Authentication. Entries without a match need not be decoded."""
 MAX_BYTES: Final = 1 << 30
 """The limit for an uncompressed file. The service writes far smaller ones."""
 
@@ -49,7 +55,7 @@ class Summary(NamedTuple):
 
 
 def encode(summary: Summary, chunks: Iterable[backup_pb2.LogPiece], recipients: Recipients = ()) -> bytes:
-    body = zstandard.compress(backup_pb2.LogFile(pieces=chunks).SerializeToString(), 3)
+    body = zstandard.compress(backup_pb2.LogFile(pieces=map(_without_tokens, chunks)).SerializeToString(), 3)
     if recipients:
         parts: list[bytes] = []
         encrypt([body], parts.append, recipients)
@@ -59,6 +65,25 @@ def encode(summary: Summary, chunks: Iterable[backup_pb2.LogPiece], recipients: 
         summary = summary._replace(before=before, after=after)
     rest = _SUMMARY.pack(summary.origin, *summary.before, *summary.after, summary.revision, summary.time) + body
     return _MAGIC + sha256(rest).digest() + rest
+
+
+def _without_tokens(chunk: backup_pb2.LogPiece) -> backup_pb2.LogPiece:
+    """A login's entry holds its token, with which a reader of the backup could write to the cluster. No hash covers it.
+
+    Raises WireError.
+    """
+    if not _NONCE.search(chunk.entries):
+        return chunk
+    entries, result = decode_entries(chunk.entries), backup_pb2.LogPiece()
+    for entry in entries:
+        with suppress(MalformedEntry):  # a newer member may write a newer format, which is still backed up
+            for kind, message in requests_in((entry,)):
+                if kind == Kind.AUTHENTICATE and entry.data[0] != HASHED_RESPONSES:
+                    nonce = peer_pb2.Authentication.FromString(message).nonce.encode()
+                    entry.data = entry.data.replace(nonce, b"-" * len(nonce))  # no client knew it before this entry
+    result.CopyFrom(chunk)
+    result.entries = encode_entries(entries)
+    return result
 
 
 def summary_of(data: bytes, name: str) -> Summary:

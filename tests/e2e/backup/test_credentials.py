@@ -1,4 +1,4 @@
-"""The service outlives a change of its password and of its certificates."""
+"""The service outlives a change of its password and of its certificates, and stores no token."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from tests.support.backup_service import Backup
+from raftkv.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
+from raftkv.tools.backup import logfile
+from tests.support.backup_service import Backup, hashes_of
 from tests.support.certificates import Authority, write
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
@@ -43,6 +45,31 @@ def test_a_changed_password_file_is_read_at_the_next_login(tmp_path: Path) -> No
     finally:
         backup.kill()
         server.kill9()
+
+
+def test_a_backup_holds_no_token_unless_a_client_has_stored_it(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("secret\n")
+    (tmp_path / "target").mkdir()
+    server = Server(RAFTKV, tmp_path / "member", [f"--initial-root-password-file={tmp_path / 'password'}"]).start()
+    backup = Backup(str(tmp_path / "target"), server.endpoint, tmp_path)
+    try:
+        with Client(server.endpoint, user="root:secret", timeout=PATIENCE_S) as client:
+            backup.start("--user=root", f"--password-file={tmp_path / 'password'}")
+            backup.wait_for(client.put("k", "before").revision)
+            login = AuthenticateRequest(name="root", password="secret")
+            secret, stored = (
+                client.call("etcdserverpb.Auth/Authenticate", login, AuthenticateResponse).token[:16] for _ in range(2)
+            )
+            revision = client.put("k", f"\x1a\x10{stored}").revision
+            backup.wait_for(revision)
+            backup.kill()
+            assert backup.hash_at(str(revision), tmp_path / "s.db") == hashes_of(client, (revision,))[revision]
+    finally:
+        backup.kill()
+        server.kill9()
+    files = (tmp_path / "target").glob("*/log-*")
+    log = b"".join(piece.entries for each in files for piece in logfile.decode(each.read_bytes(), each.name))
+    assert (log.count(secret.encode()), log.count(stored.encode())) == (0, 1)
 
 
 def test_certificates_of_a_new_ca_are_used_for_the_next_connection(tmp_path: Path) -> None:
