@@ -17,18 +17,26 @@ _ESCAPES: Final = {
 }
 
 
+class _Quoting(dict[int, str]):
+    """A table for `str.translate` that fills as characters occur."""
+
+    def __missing__(self, number: int) -> str:
+        self[number] = text = _quoted(number)
+        return text
+
+
+_QUOTING: Final = _Quoting(str.maketrans(_ESCAPES))
+
+
 def quoted(data: bytes | str) -> str:
     """As %q."""
     text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
-    return '"' + "".join(_quoted(each) for each in text) + '"'
+    return f'"{text.translate(_QUOTING)}"'
 
 
-def _quoted(character: str) -> str:
-    if character in _ESCAPES:
-        return _ESCAPES[character]
-    if character.isprintable():
-        return character
-    number = ord(character)
+def _quoted(number: int) -> str:
+    if chr(number).isprintable():
+        return chr(number)
     if 0xDC80 <= number <= 0xDCFF:  # a byte that is not UTF-8
         return f"\\x{number - 0xDC00:02x}"
     if number < 0x80:
@@ -38,7 +46,7 @@ def _quoted(character: str) -> str:
 
 def hex_bytes(data: bytes) -> str:
     """As --hex prints keys and values."""
-    return "".join(f"\\x{byte:02x}" for byte in data)
+    return f" {data.hex(' ')}".replace(" ", r"\x") if data else ""
 
 
 def go_bool(value: bool) -> str:
