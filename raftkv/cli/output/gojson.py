@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.display.jsontext import compact
-from raftkv.pb import rpc_pb2
+from raftkv.pb import kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor
@@ -33,15 +33,36 @@ def fields_of(message: Message) -> Object:
 
 
 def _value(field: FieldDescriptor, value: Any) -> Any:
-    if field.is_repeated:
-        return [_single(field, each) for each in value]
-    return _single(field, value)
-
-
-def _single(field: FieldDescriptor, value: Any) -> Any:
+    convert: Callable[[Any], object]
     if field.type == field.TYPE_MESSAGE:
-        return fields_of(value)
-    return b64encode(value).decode() if field.type == field.TYPE_BYTES else value
+        convert = _kv if field.message_type is kv_pb2.KeyValue.DESCRIPTOR else fields_of
+    elif field.type == field.TYPE_BYTES:
+        convert = _base64
+    else:
+        return list(value) if field.is_repeated else value
+    return list(map(convert, value)) if field.is_repeated else convert(value)
+
+
+def _kv(kv: kv_pb2.KeyValue) -> Object:
+    """The same as `fields_of`, which takes five times as long."""
+    fields: Object = {}
+    if key := kv.key:
+        fields["key"] = _base64(key)
+    if number := kv.create_revision:
+        fields["create_revision"] = number
+    if number := kv.mod_revision:
+        fields["mod_revision"] = number
+    if number := kv.version:
+        fields["version"] = number
+    if value := kv.value:
+        fields["value"] = _base64(value)
+    if number := kv.lease:
+        fields["lease"] = number
+    return fields
+
+
+def _base64(data: bytes) -> str:
+    return b2a_base64(data, newline=False).decode()
 
 
 def _lease_grant(response: Any) -> Object:
@@ -57,7 +78,7 @@ def _time_to_live(response: Any) -> Object:
         "id": response.ID,
         "ttl": response.TTL,
         "granted-ttl": response.grantedTTL,
-        "keys": [b64encode(key).decode() for key in response.keys] or None,
+        "keys": list(map(_base64, response.keys)) or None,
     }
 
 

@@ -9,7 +9,10 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Iterable
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.pb import kv_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor
@@ -26,6 +29,8 @@ def of_response(response: Any) -> dict[str, Any]:
 
 
 def of_message(message: Message) -> dict[str, Any]:
+    if isinstance(message, kv_pb2.KeyValue):
+        return _kv(message)
     result: dict[str, Any] = {}
     fields: Iterable[Any] = message.DESCRIPTOR.fields  # the types of its two implementations differ
     for field in fields:
@@ -42,6 +47,19 @@ def of_message(message: Message) -> dict[str, Any]:
     return result
 
 
+def _kv(kv: kv_pb2.KeyValue) -> dict[str, Any]:
+    """Spelled out, because a response may have millions."""
+    return {
+        **text("key", kv.key),
+        "create_revision": kv.create_revision,
+        "mod_revision": kv.mod_revision,
+        "version": kv.version,
+        **text("value", kv.value),
+        "lease": hex_id(kv.lease) if kv.lease else None,
+    }
+
+
+@cache
 def _name(field: FieldDescriptor) -> str:
     return _WORD_START.sub("_", field.name).lower()
 
