@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, zip_longest
+from typing import Final, NamedTuple
 
 from rich.box import SIMPLE_HEAD
 from rich.cells import cell_len
 from rich.console import Console
+from rich.segment import Segment, Segments
 from rich.table import Table
 from rich.text import Text
 
 from raftkv.display.escape import visible, visible_line, visible_name
-
-if TYPE_CHECKING:
-    from rich.console import JustifyMethod
 
 _ROWS_PER_CHUNK: Final = 500
 _GAP: Final = 3
@@ -50,6 +48,8 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], scre
     """Long text is wrapped, and control characters are escaped. A cell of bytes is a name, unless it is multiline."""
     screen = screen or console()
     cells = [[_escaped(cell, column) for column, cell in zip(columns, row, strict=True)] for row in rows]
+    if not cells:
+        return
     widths = [
         max(cell_len(column.title), *(_widest_line(row[at]) for row in cells), 1) for at, column in enumerate(columns)
     ]
@@ -58,18 +58,29 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], scre
     ]
     shown = _fitting(columns, widths, used, screen.width)
     widths = _shares([widths[at] for at in shown], screen.width - _GAP * (len(shown) - 1))
-    left = iter(cells)
-    has_header = True
-    while part := list(islice(left, _ROWS_PER_CHUNK)):
-        grid = Table(box=SIMPLE_HEAD if has_header else None, show_header=has_header, show_edge=False, pad_edge=False)
-        for at, width in zip(shown, widths, strict=True):
-            justify: JustifyMethod = "right" if columns[at].is_number else "left"
-            title = Text(columns[at].title)  # not markup: it may be the name of a member
-            grid.add_column(title, style=columns[at].style, justify=justify, width=width, overflow="fold")
-        for row in part:
-            grid.add_row(*(Text(row[at]) for at in shown))
-        screen.print(grid)
-        has_header = False
+    header = Table(box=SIMPLE_HEAD, show_edge=False, pad_edge=False)
+    for at, width in zip(shown, widths, strict=True):
+        title = Text(columns[at].title)  # not markup: it may be the name of a member
+        header.add_column(title, justify="right" if columns[at].is_number else "left", width=width, overflow="fold")
+    screen.print(header)
+    layout = [(at, width, screen.get_style(columns[at].style)) for at, width in zip(shown, widths, strict=True)]
+
+    def segments(row: Sequence[str]) -> Iterator[Segment]:
+        """Not through `Table`, which measures and renders every cell several times."""
+        for line in zip_longest(*(_wrapped(row[at], width, screen) for at, width, _ in layout), fillvalue=""):
+            for text, (at, width, style) in zip(line, layout, strict=True):
+                padding = " " * (width - cell_len(text))
+                yield Segment(padding + text if columns[at].is_number else text + padding, style)
+                yield Segment("\n" if at == shown[-1] else " " * _GAP)
+
+    for first in range(0, len(cells), _ROWS_PER_CHUNK):
+        screen.print(Segments(chain.from_iterable(map(segments, cells[first : first + _ROWS_PER_CHUNK]))))
+
+
+def _wrapped(cell: str, width: int, screen: Console) -> list[str]:
+    if cell.isprintable() and cell_len(cell) <= width:
+        return [cell]
+    return [line.plain.rstrip(" ") for line in Text(cell).wrap(screen, width, overflow="fold")]
 
 
 def _escaped(cell: str | bytes, column: Column) -> str:

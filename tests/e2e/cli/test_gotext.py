@@ -1,11 +1,17 @@
 """Values are printed as Go prints them."""
 
-import pytest
+import io
+from itertools import combinations
 
+import pytest
+from rich.console import Console
+
+from raftkv.cli.output import gojson, pretty
 from raftkv.cli.output.gotable import table_lines
-from raftkv.cli.output.gotext import duration, quoted
+from raftkv.cli.output.gotext import duration, hex_bytes, quoted
 from raftkv.display.escape import visible
 from raftkv.display.units import size
+from raftkv.pb import kv_pb2, rpc_pb2
 
 
 @pytest.mark.parametrize(
@@ -20,6 +26,22 @@ from raftkv.display.units import size
 )
 def test_quoted(data: bytes, text: str) -> None:
     assert quoted(data) == text
+
+
+@pytest.mark.parametrize(("data", "text"), [(b"", ""), (b" ", r"\x20"), (b"a\0\xff", r"\x61\x00\xff")])
+def test_hex_bytes(data: bytes, text: str) -> None:
+    assert hex_bytes(data) == text
+
+
+def test_a_listed_key_has_the_fields_that_are_set_in_their_order() -> None:
+    values = {
+        field.name: b"\xff" if field.type == field.TYPE_BYTES else -7 for field in kv_pb2.KeyValue.DESCRIPTOR.fields
+    }
+    for count in range(len(values) + 1):
+        for fields in combinations(values.items(), count):
+            kv = kv_pb2.KeyValue(**dict(fields))
+            listed = gojson.of_message(rpc_pb2.RangeResponse(kvs=[kv]))
+            assert gojson.as_line(listed) == gojson.as_line({"kvs": [gojson.fields_of(kv)]})
 
 
 @pytest.mark.parametrize(
@@ -73,4 +95,20 @@ def test_a_table() -> None:
         "┌──────────┬──────┐",
         "│ ENDPOINT │ HASH │",
         "└──────────┴──────┘",
+    ]
+
+
+def test_a_table_for_a_terminal_wraps_its_cells_and_stays_aligned_to_its_end() -> None:
+    columns = (pretty.Column("KEY"), pretty.Column("N", is_number=True), pretty.Column("VALUE", is_multiline=True))
+    screen = io.StringIO()
+    pretty.table(
+        columns, [(b"a", "1", "b")] * 1000 + [("名前", "10", "one two\nthree")], Console(file=screen, width=17)
+    )
+    assert screen.getvalue().splitlines() == [
+        "KEY     N   VALUE",
+        "─────────────────",
+        *["a       1   b    "] * 1000,
+        "名前   10   one  ",
+        "            two  ",
+        "            three",
     ]
