@@ -22,10 +22,6 @@ class NotTextError(ValueError):
         self.value = value
         self.key: bytes | None = None
 
-    def found_in(self, message: Any) -> None:
-        if self.field == "value" and self.key is None:
-            self.key = getattr(message, "key", None)
-
     def __str__(self) -> str:
         what = f"{self.field} {_show(self.value)}" if self.key is None else f"the value of key {_show(self.key)}"
         return f"{what} is not UTF-8: omit bytes=utf-8 to get base64"

@@ -21,6 +21,7 @@ from raftkv.api.errors import MAX_MESSAGE_DEPTH, TOO_DEEP
 from raftkv.api.gateway import byte_strings
 from raftkv.api.gateway.byte_strings import BytesCodec, NotTextError, write_base64
 from raftkv.api.gateway.values import CHARS_PER_VALUE, DecimalText, MalformedJSON, Work
+from raftkv.pb.kv_pb2 import KeyValue
 
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _MAX_DIGITS: Final = 20
@@ -174,6 +175,31 @@ def _enum_writer(field: Any) -> Writer:
     return lambda value: names.get(value) or str(value)
 
 
+def _kv_writer(codec: BytesCodec) -> Writer:
+    """Large responses consist of KeyValues, for which `Form.to_json` takes twice as long."""
+    write_key, write_value = codec.writer("key"), codec.writer("value")
+
+    def write_kv(kv: KeyValue) -> str:
+        text = f',"key":{write_key(key)}' if (key := kv.key) else ""
+        if number := kv.create_revision:
+            text += f',"create_revision":"{number}"'
+        if number := kv.mod_revision:
+            text += f',"mod_revision":"{number}"'
+        if number := kv.version:
+            text += f',"version":"{number}"'
+        try:
+            if value := kv.value:
+                text += f',"value":{write_value(value)}'
+        except NotTextError as rejection:
+            rejection.key = key
+            raise
+        if number := kv.lease:
+            text += f',"lease":"{number}"'
+        return f"{{{text[1:]}}}"
+
+    return write_kv
+
+
 _WRITERS: Final[dict[int, Writer]] = {
     FieldDescriptor.TYPE_INT32: str,
     FieldDescriptor.TYPE_UINT32: str,
@@ -301,17 +327,13 @@ class Form:
         """Compact JSON. Fields with their default value are left out."""
         table = self._outputs.get(message.DESCRIPTOR.full_name) or self._make_outputs(message.DESCRIPTOR)
         parts = []
-        try:
-            for field, value in message.ListFields():
-                name, write, is_repeated = table[field.number]
-                parts.append(f"{name}[{','.join(map(write, value))}]" if is_repeated else name + write(value))
-        except NotTextError as rejection:
-            rejection.found_in(message)
-            raise
+        for field, value in message.ListFields():
+            name, write, is_repeated = table[field.number]
+            parts.append(f"{name}[{','.join(map(write, value))}]" if is_repeated else name + write(value))
         return f"{{{','.join(parts)}}}"
 
     def chunks(self, message: Message) -> Iterator[str]:
-        """The same JSON in chunks of about CHUNK_BYTES, for large messages. A single value is never split."""
+        """The same JSON in chunks of about CHUNK_BYTES, for large messages. A KeyValue is never split."""
         return self.chunks_of_parts((message,))
 
     def chunks_of_parts(self, parts: Iterable[Message | SplitField]) -> Iterator[str]:
@@ -343,15 +365,10 @@ class Form:
     def _value_chunks(self, write: Writer, value: Any) -> Iterator[str]:
         if isinstance(value, SplitField):
             yield from self.chunks_of_parts(value.parts)
-            return
-        if write is not self._write_message or value.ByteSize() <= CHUNK_BYTES:
-            yield write(value)
-            return
-        try:
+        elif write is self._write_message and value.ByteSize() > CHUNK_BYTES:
             yield from self.chunks(value)
-        except NotTextError as rejection:
-            rejection.found_in(value)
-            raise
+        else:
+            yield write(value)
 
     def _make_outputs(self, descriptor: Any) -> dict[int, tuple[str, Writer, bool]]:
         table = {
@@ -362,7 +379,7 @@ class Form:
 
     def _writer(self, field: FieldDescriptor) -> Writer:
         if field.type == FieldDescriptor.TYPE_MESSAGE:
-            return self._write_message
+            return _kv_writer(self._codec) if field.message_type is KeyValue.DESCRIPTOR else self._write_message
         if field.type == FieldDescriptor.TYPE_BYTES:
             return write_base64 if field.name == _NEVER_TEXT else self._codec.writer(field.name)
         if field.type == FieldDescriptor.TYPE_ENUM:
