@@ -10,6 +10,10 @@ import sys
 _IGNORED_BY_MEMBERS = ("SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU", "SIGIO", "SIGPWR")
 """With the real-time signals, those that kill a Python program and do nothing to a Go program such as etcd."""
 
+_GC_THRESHOLD = 50_000
+"""The garbage collector runs when allocations exceed deallocations by this many objects. Imports, requests and
+responses leave almost no reference cycles, so it can run less often than by default."""
+
 
 def main() -> int:
     if os.getpid() == 1:
@@ -26,6 +30,7 @@ def main() -> int:
         sys.stdout = _buffered(sys.stdout)
         codecs.register_error("raftkv.utf8", _as_utf8)
         sys.stdout.reconfigure(errors="raftkv.utf8")
+    gc.set_threshold(_GC_THRESHOLD)
     # Imported after the handler is set: importing takes a while, and a container may be stopped meanwhile.
     try:
         from raftkv.cli.main import run

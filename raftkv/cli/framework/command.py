@@ -50,6 +50,8 @@ class Command(NamedTuple):
     line exits with 2."""
     needs_linux: bool = False
     """It runs members or opens their files. Other commands also work on macOS."""
+    keeps_running: bool = False
+    """A client command that may run for days. It does not import lazily."""
     is_raw: bool = False
     """`run` takes the unparsed arguments instead of a Session."""
     load_flags: Callable[[], Mapping[str, tuple[Flag, ...]]] | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
@@ -118,8 +119,31 @@ def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
         if args["debug"]:
             print_global_flags(args)
         session = Session(args, SIMPLE_ONLY if command.is_extension else command.formats)
-    with translating_client_errors(command.failure_code):
+    with translating_client_errors(command.failure_code), _lazy_imports(command):
         return _load(command, path)(session) or EXIT_OK
+
+
+@contextmanager
+def _lazy_imports(command: Command) -> Iterator[None]:
+    """Imports take most of the time of a short command, which uses little of the client and of protobuf.
+
+    Others import everything at their start, because an upgrade may replace the files while they run."""
+    if sys.version_info >= (3, 15) and not command.is_admin and not command.keeps_running:
+        mode = sys.get_lazy_imports()
+        sys.set_lazy_imports_filter(_may_be_lazy)
+        sys.set_lazy_imports("all")
+        try:
+            yield
+        finally:
+            sys.set_lazy_imports(mode)
+            sys.set_lazy_imports_filter(None)
+    else:
+        yield
+
+
+def _may_be_lazy(importer: str, _imported: str, _names: object) -> bool:
+    """Generated modules import others only to register their messages. Other libraries may rely on such effects too."""
+    return importer.startswith(("raftkv.", "google.protobuf.")) and not importer.endswith("_pb2")
 
 
 def _asks_for_help(argv: Sequence[str]) -> bool:

@@ -299,3 +299,16 @@ def test_get_imports_nothing_that_is_slow_to_load(member: Server) -> None:
     argv = (sys.executable, "-c", program, "get", "no such key", f"--endpoints={member.endpoint}")
     done = subprocess.run(argv, capture_output=True, text=True, check=True, env=clean_environment())
     assert done.stdout == "[]\n"
+
+
+@pytest.mark.parametrize(("words", "is_imported"), [("lease list", False), ("lease keep-alive --once 1", True)])
+def test_only_a_command_that_keeps_running_imports_what_it_has_not_used(
+    member: Server, words: str, is_imported: bool
+) -> None:
+    program = (
+        "import sys; from raftkv.cli.main import run; run(sys.argv[1:]);"
+        "print('raftkv.client._sync.lock' in sys.modules)"
+    )
+    argv = (sys.executable, "-c", program, *words.split(), f"--endpoints={member.endpoint}")
+    done = subprocess.run(argv, capture_output=True, text=True, check=True, env=clean_environment())
+    assert done.stdout.splitlines()[-1] == str(is_imported or sys.version_info < (3, 15))

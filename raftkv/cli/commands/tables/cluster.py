@@ -64,6 +64,7 @@ MEMBER: Final = Group(
             ("raftkv member replace n3 http://10.0.0.4:2380",),
             takes=_ID,
             is_extension=True,
+            keeps_running=True,
         ),
     ),
 )
@@ -199,6 +200,7 @@ MAKE_MIRROR: Final = Command(
         Flag("dest-insecure-transport", "false: use TLS if ADDRESS has no scheme", default=True, is_hidden=True),
     ),
     examples=("raftkv make-mirror --prefix jobs/ http://10.0.1.1:2379",),
+    keeps_running=True,
 )
 IMPORT: Final = Command(
     "import",
@@ -230,6 +232,7 @@ IMPORT: Final = Command(
     "import has taken over, 130 stopped. After any code but 0, run it again to resume.",
     ("raftkv import --from http://10.0.0.1:2379 --endpoints 10.0.1.1:2379",),
     is_extension=True,
+    keeps_running=True,
 )
 STATUS: Final = Command(
     "status",
@@ -275,6 +278,7 @@ TOP: Final = Command(
     "pipe the columns are: prefix or client, writes, reads, bytes in, bytes out, all per second, and the name.",
     ("raftkv top", "raftkv top --depth 3 --interval 10s"),
     is_extension=True,
+    keeps_running=True,
 )
 WATCHERS: Final = Command(
     "watchers",

@@ -120,6 +120,7 @@ WATCH: Final = Command(
     "ETCD_WATCH_VALUE and ETCD_WATCH_REVISION.",
     ("raftkv watch --prefix jobs/", "raftkv watch config -- systemctl reload app"),
     takes=("key",),
+    keeps_running=True,
 )
 COMPACTION: Final = Command(
     "compaction",
@@ -226,6 +227,7 @@ LEASE: Final = Group(
             formats=WITHOUT_PROTOBUF,
             takes=_ID,
             failure_code=EXIT_BAD_CONNECTION,
+            keeps_running=True,
         ),
     ),
 )
@@ -239,6 +241,7 @@ LOCK: Final = Command(
     "holder, so a service can reject a holder that lost the lock. If the lock is lost, the command is terminated "
     "and the exit code is 1. If the command has flags, put -- before it.",
     ("raftkv lock backup -- tar -czf backup.tgz data",),
+    keeps_running=True,
 )
 ELECT: Final = Command(
     "elect",
@@ -247,6 +250,7 @@ ELECT: Final = Command(
     "locks:elect",
     (Flag("listen", "print the leader, and each new one", short="l"),),
     examples=("raftkv elect scheduler host-1", "raftkv elect scheduler --listen"),
+    keeps_running=True,
 )
 COMPACT: Final = COMPACTION._replace(name="compact", summary="Same as compaction", examples=("raftkv compact 1000",))
 KV: Final = Group("kv", "Read and write keys: the same as raftkv get and raftkv put", (GET, PUT))
