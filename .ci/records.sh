@@ -103,3 +103,8 @@ stage_overload() {
   settle
   compare_in $BENCHMARKS make bench BENCH="overload --clients 60 --list-mb 50 --baseline-s 4 --publish"
 }
+
+stage_interfaces() {
+  settle
+  make bench BENCH="interfaces --publish"
+}

@@ -19,7 +19,9 @@ inputs() {
   seeds | bugs) files "${PROGRAMS[@]}" tests/sim tests/support ':!*/test_*.py' ;;
   upstream) files "${PROGRAMS[@]}" tests/e2e/upstream ;;
   compatibility) with_tests_of tests/e2e/other_clients | grep -vE '\.md$|^docs/images/|^bench/results/' ;;
-  kubernetes | corruption | availability | bench | registry | large | overload | faults) files "${PROGRAMS[@]}" ;;
+  kubernetes | corruption | availability | bench | registry | large | overload | interfaces | faults)
+    files "${PROGRAMS[@]}"
+    ;;
   chaos | grpcio) files "${PROGRAMS[@]}" .ci ;;
   sim) with_tests_of tests/sim ;;
   cluster) with_tests_of "${CLUSTER_FOLDERS[@]}" ;;

@@ -9,14 +9,14 @@ from collections.abc import Sequence
 from bench.gomodule import BuildError
 from bench.harness.errors import BenchError
 from bench.reference import command as reference
-from bench.scenarios import large, overload
+from bench.scenarios import interfaces, large, overload
 from bench.scenarios.registry import command as registry
 
 
 def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench", description="Benchmarks raftkv against etcd.")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for module in (reference, large, overload, registry):
+    for module in (reference, large, overload, interfaces, registry):
         module.add_commands(commands)
     return parser
 

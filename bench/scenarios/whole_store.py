@@ -90,10 +90,17 @@ def backup_tool(program: Program) -> BackupTool:
     if program.is_etcd:
         save, restore = (str(etcd_tool(program, name)) for name in ("etcdctl", "etcdutl"))
         return BackupTool((save, "snapshot", "save"), (restore, "snapshot", "restore"))
-    if "serve" not in program.command:
-        raise LoadError(f"cannot derive the snapshot commands of {program.name}: its command has no `serve`")
-    own = (*program.command[: program.command.index("serve")], "snapshot")
+    own = (*command_line(program), "snapshot")
     return BackupTool((*own, "save", "--format=etcd"), (*own, "restore"))
+
+
+def command_line(program: Program) -> tuple[str, ...]:
+    """etcdctl, which may be built first, or the subject's `raftkv`. Raises LoadError, ServerError."""
+    if program.is_etcd:
+        return (str(etcd_tool(program, "etcdctl")),)
+    if "serve" not in program.command:
+        raise LoadError(f"cannot derive the command line of {program.name}: its command has no `serve`")
+    return program.command[: program.command.index("serve")]
 
 
 class Tool:

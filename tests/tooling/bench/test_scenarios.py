@@ -8,11 +8,12 @@ import pytest
 from bench import etcd, pods
 from bench.cli import main
 from bench.harness import publishing
+from bench.harness.errors import LoadError
 from bench.harness.peaks import Peaks
 from bench.harness.servers import REPOSITORY, Cluster, Program
 from bench.kubernetes import programs
 from bench.revision import commit_of
-from bench.scenarios import large
+from bench.scenarios import interfaces, large
 from tests.tooling.support import commit_all
 
 
@@ -23,6 +24,7 @@ from tests.tooling.support import commit_all
         pytest.param("large --size-gb=0.002", "A store of 0.002 GB.", marks=pytest.mark.nightly),
         ("large --small-keys=450", "worst put"),
         ("overload --clients=2 --list-mb=1 --puts-per-s=20 --baseline-s=0.2", "longest list"),
+        ("interfaces --keys=150 --rounds=1", "delete 1,000 keys"),
     ],
 )
 def test_scenario_prints_its_table(
@@ -39,6 +41,14 @@ def test_a_large_store_reports_the_highest_peak_of_any_step() -> None:
     steps[large.SAVE] = large.Step(1, Peaks(disk_bytes=5 * 10**6, anon_bytes=0, rss_bytes=0))
     peaks = [each.value("etcd") for each in large.series_of({"etcd": steps}) if each.metric.startswith("peak")]
     assert peaks == ["5.00 MB", "1.00 MB", "1.00 MB"]
+
+
+def test_a_list_with_wrong_contents_fails_the_run() -> None:
+    keys = [b"a", b"b"]
+    interfaces.check_pairs([(key, interfaces.value_of(key)) for key in keys], keys)
+    for pairs in ([(b"a", interfaces.value_of(b"a"))], [(key, b"other") for key in keys]):
+        with pytest.raises(LoadError, match="wrong"):
+            interfaces.check_pairs(pairs, keys)
 
 
 @pytest.fixture
