@@ -117,24 +117,21 @@ _printing: Final = threading.Lock()
 
 def _print(session: Session, response: WatchAnswer) -> None:
     out = session.out
-    header = rpc_pb2.ResponseHeader(**response.header._asdict())
-    message = rpc_pb2.WatchResponse(header=header, events=[_message(event) for event in response.events])
-
-    def simple() -> None:
-        for event in message.events:
-            out.line(kv_pb2.Event.EventType.Name(event.type))
-            if event.HasField("prev_kv"):
-                out.kv(event.prev_kv)
-            out.kv(event.kv)
-
-    def pretty() -> None:
-        for event in message.events:
-            out.change(event)
-
     with _printing:
         if not response.events and out.form is not Format.NATIVE_JSON:
             out.line(f"progress notify: {response.revision}")
-        out.response(message, simple, pretty)
+        if out.is_pretty:
+            for event in response.events:
+                out.change(event)
+        elif out.form is Format.SIMPLE:
+            for event in response.events:
+                out.line(event.kind.upper())
+                if event.previous is not None:
+                    out.kv(event.previous)
+                out.kv(event.kv)
+        else:
+            header = rpc_pb2.ResponseHeader(**response.header._asdict())
+            out.message(rpc_pb2.WatchResponse(header=header, events=map(_message, response.events)))
         out.flush()
 
 

@@ -15,6 +15,7 @@ from raftkv.display.escape import visible, visible_json, visible_line, visible_n
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
+    from raftkv.client import Event, KeyValue
     from raftkv.pb import kv_pb2, rpc_pb2
 
 
@@ -51,7 +52,7 @@ class Output:
         elif self.form is Format.SIMPLE:
             simple()
         else:
-            self._print(message)
+            self.message(message)
 
     def result(self, message: Message, text: bytes | str) -> None:
         """Print a response whose plain form is one line."""
@@ -60,7 +61,7 @@ class Output:
     def confirm(self, message: Message, text: str) -> None:
         """Print a confirmation. etcdctl prints the same text in every format."""
         if self.form is Format.NATIVE_JSON:
-            self._print(message)
+            self.message(message)
         else:
             self.line(text)
 
@@ -69,7 +70,8 @@ class Output:
         if self.is_pretty:
             write_stderr(f"{text}\n")
 
-    def _print(self, message: Message) -> None:
+    def message(self, message: Message) -> None:
+        """Print a response in the selected format, which is neither of the plain ones."""
         if self.form is Format.PROTOBUF:
             encoded = message.SerializeToString()
             self._write(visible(encoded).encode() if self._is_terminal else encoded)
@@ -109,7 +111,7 @@ class Output:
     def key(self, key: bytes) -> None:
         self.line(visible_name(self.data(key)) if self.is_pretty else self.data(key))
 
-    def kv(self, kv: kv_pb2.KeyValue) -> None:
+    def kv(self, kv: kv_pb2.KeyValue | KeyValue) -> None:
         """A key and its value in two lines."""
         if not self.shows_values_only:
             self.key(kv.key)
@@ -128,16 +130,16 @@ class Output:
         self.line(str(response.deleted))
         self.kvs(response.prev_kvs)
 
-    def change(self, event: kv_pb2.Event) -> None:
+    def change(self, event: Event) -> None:
         """One line for a terminal: revision, event type, key and value."""
-        is_put = event.type == event.PUT
+        is_put = event.kind == "put"
         kind = self._painted("PUT   ", "32") if is_put else self._painted("DELETE", "31")
         key = visible_name(self.data(event.kv.key))
         words = [self._painted(str(event.kv.mod_revision), "2"), kind, self._painted(key, "1")]
         if is_put:
             words.append(self._shown(event.kv.value))
-        if event.HasField("prev_kv"):
-            words.append(self._painted(f"(was {self._shown(event.prev_kv.value)})", "2"))
+        if event.previous is not None:
+            words.append(self._painted(f"(was {self._shown(event.previous.value)})", "2"))
         self._write("  ".join(words).encode(errors="replace") + b"\n")
 
     def _shown(self, data: bytes) -> str:
