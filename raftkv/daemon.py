@@ -71,15 +71,10 @@ would be most of a put's latency under load."""
 
 Result = TypeVar("Result")
 
-GC_THRESHOLD: Final = 50_000
-"""The garbage collector runs when allocations exceed deallocations by this many objects. Requests create no reference
-cycles, so it can run less often than by default (700)."""
-
 
 def run(config: Config) -> int:
     """Serve until SIGINT, SIGTERM or a failure, and return the exit code. Raises StartError and Restart."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    gc.set_threshold(GC_THRESHOLD)
     share_one_heap()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_run(config))
