@@ -74,7 +74,8 @@ def value_of(salt: int, key: bytes, raw: bytes) -> bytes:
 
 
 def seal_event(revision_crc: int, value: bytes, previous: bytes) -> bytes:
-    return b"".join((value, previous, _pack_crc(crc(crc(revision_crc, value), previous))))
+    body = value + previous
+    return body + _pack_crc(crc(revision_crc, body))
 
 
 def is_intact_event(revision_crc: int, raw: bytes) -> bool:
