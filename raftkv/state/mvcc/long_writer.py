@@ -6,13 +6,14 @@ Watchers read the events from the store.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.writer import Writer
 from raftkv.storage.backend.checksums import crc
 from raftkv.storage.backend.handles import WriteTxn
+from raftkv.storage.backend.table import Record
 
 MAX_SPANS: Final = 64
 
@@ -41,10 +42,10 @@ class LongWriter(Writer):
         self._emit_changes()
         return prev
 
-    def _delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
-        revisions = super()._delete_all(keys)
+    def _delete_all(self, records: Iterator[Record], max_work: int | None = None) -> tuple[list[bytes], bytes | None]:
+        result = super()._delete_all(records, max_work)
         self._emit_changes()
-        return revisions
+        return result
 
     def _emit_changes(self) -> None:
         """Consume the buffered changes. Their keys are ascending."""

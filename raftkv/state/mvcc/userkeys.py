@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from raftkv.storage.backend.checked_table import Editor
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import (
@@ -76,10 +77,13 @@ def delete_record(txn: WriteTxn, tables: Tables, key: bytes) -> None:
             return
 
 
-def walk(txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+def walk(
+    txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None, editor: Editor | None = None
+) -> Iterator[tuple[bytes, bytes]]:
     """(user key, record) for the keys in [start, end) in byte order; `end` None means no upper bound.
 
-    Keys in the interval may be overwritten during the walk, but not added or removed.
+    Keys in the interval may be overwritten during the walk, but not added or removed. An `editor` of `current` has
+    just found each short key that is yielded.
     """
     if len(start) > KEY_CHUNK:
         branch = start[:KEY_CHUNK] + LONGER
@@ -87,7 +91,7 @@ def walk(txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None) -> Itera
         if node is not None:
             yield from _walk_below(txn, tables, branch, node, start, end)
         start = branch + LONGER
-    for key, record in tables.current.items(txn, start):
+    for key, record in tables.current.items(txn, start) if editor is None else editor.items(start):
         if end is not None and key >= end:
             return
         if len(record) == NODE_ID_BYTES:

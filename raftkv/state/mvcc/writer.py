@@ -29,18 +29,21 @@ from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, CompressedTail, 
 from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import RangeQuery, interval
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, states_of
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, has_lease, is_live, newest_state, states_of
 from raftkv.state.mvcc.scan import RangeScan
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record, key_work, put_record
 from raftkv.storage.backend.checked_table import CheckedEvents, Editor
 from raftkv.storage.backend.checksums import NO_PREVIOUS
 from raftkv.storage.backend.handles import WriteTxn
-from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, short_key
+from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION, REVISION_BYTES, pack_u64, short_key
 from raftkv.storage.backend.table import Record
 
 _pack_header = CURRENT_HEADER.pack
 _unpack_header = CURRENT_HEADER.unpack_from
+_pack_revision = REVISION.pack
+_NO_NUMBERS: Final = bytes(HEADER_BYTES - REVISION_BYTES)
+"""What follows the revision in a tombstone."""
 
 KEYS_PER_STEP: int = 500
 """Keys that a long delete reads in one step: 1 to 3 ms."""
@@ -224,67 +227,63 @@ class Writer:
         """
         self._state.deletions += 1
         if not range_end:
-            if revisions := self._delete_all((key,)):
+            if revisions := self._delete_all(self._find_all((key,)))[0]:
                 yield revisions
             return
-        start: bytes | None = key
+        start: bytes | None
+        start, end = interval(key, range_end)
         while start is not None:
-            revisions, start = self._delete_step(start, range_end)
+            records = walk_live(self._state, self._txn, start, end, self.revision, self._current)
+            revisions, start = self._delete_all(records, KEYS_PER_STEP)
             yield revisions
 
     def delete_keys(self, keys: Sequence[bytes]) -> None:
         """Deletes those of these keys that exist. `keys` must be ascending, without duplicates."""
         self._state.deletions += len(keys)
-        self._delete_all(keys)
+        self._delete_all(self._find_all(keys))
 
-    def _delete_step(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
-        """(revisions of the deleted keys, start of the next step or None)."""
-        start, end = interval(key, range_end)
-        keys: list[bytes] = []
-        resume: bytes | None = None
-        keys_left = KEYS_PER_STEP
-        for found, record in walk_live(self._state, self._txn, start, end, self.revision):
-            if len(record) > HEADER_BYTES:
-                keys.append(found)
-            keys_left -= key_work(found)
-            if keys_left <= 0:
-                resume = found + b"\x00"
-                break
-        return self._delete_all(keys), resume
+    def _find_all(self, keys: Sequence[bytes]) -> Iterator[Record]:
+        for key in keys:
+            if (record := self._find(key)) is not None:
+                yield key, record
 
-    def _delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Deletes those of these ascending keys that are live, and returns their revisions. Each table is written for
-        all of them together."""
-        key_bytes = sum([len(key) for key in keys])
-        if len(keys) >= FEW_KEYS or key_bytes > KEY_CHUNK:
-            self._reserve(delete_bytes(len(keys), key_bytes))
+    def _delete_all(self, records: Iterator[Record], max_work: int | None = None) -> tuple[list[bytes], bytes | None]:
+        """Deletes the live ones of these ascending keys, each as soon as it is found. The other tables are written for
+        all of them together. Returns their revisions, and the key to continue at if `max_work` has ended it."""
         main = self._main
+        this_request = pack_u64(main)
         deleted: list[bytes] = []
         revisions: list[bytes] = []
         superseded: list[Record] = []
         events: list[Record] = []
-        for key in keys:
-            old = self._find(key)
-            if old is None or len(old) == HEADER_BYTES:
-                continue
-            tombstone = _pack_header(main, self._sub, 0, 0, 0)
-            self._sub += 1
-            self._store(key, tombstone)
-            event, revision = delete_event(key, main), old[:REVISION_BYTES]
-            deleted.append(key)
-            revisions.append(revision)
-            superseded.append((key if len(key) <= KEY_CHUNK else short_key(key), revision))
-            events.append((tombstone[:REVISION_BYTES], event))
-            mod, _, _, _, old_lease = _unpack_header(old)
-            self._changes.append((key, event, revision if mod != main else self._prev_before(key)))
-            if old_lease:
-                self.lease_moves.append((key, old_lease, 0))
+        resume: bytes | None = None
+        work = key_bytes = 0
+        for key, old in records:
+            if is_live(old):
+                revision, previous = _pack_revision(main, self._sub), old[:REVISION_BYTES]
+                self._sub += 1
+                self._store(key, revision + _NO_NUMBERS)
+                event = delete_event(key, main)
+                key_bytes += len(key)
+                deleted.append(key)
+                revisions.append(previous)
+                superseded.append((key if len(key) <= KEY_CHUNK else short_key(key), previous))
+                events.append((revision, event))
+                self._changes.append((key, event, self._prev_before(key) if old.startswith(this_request) else previous))
+                if has_lease(old):
+                    self.lease_moves.append((key, _unpack_header(old)[4], 0))
+            work += key_work(key)
+            if max_work is not None and work >= max_work:
+                resume = key + b"\x00"
+                break
+        if len(deleted) >= FEW_KEYS or key_bytes > KEY_CHUNK:
+            self._reserve(delete_bytes(len(deleted), key_bytes))
         if deleted:
             self._tables.history.add_all(self._history, superseded)
             self._event_table.add_all(self._events, events, revisions)
             self._blocks.note_deleted(deleted, main)
             self._state.deletes += len(deleted)
-        return revisions
+        return revisions, resume
 
     def _prev_before(self, key: bytes) -> bytes | None:
         """The revision of a key before this request, which has already changed the key. Watchers get that as previous

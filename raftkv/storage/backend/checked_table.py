@@ -59,27 +59,8 @@ class CheckedTable(Table):
             raise self.corrupt(error) from error
 
     def items(self, txn: ReadTxn, start: bytes = b"") -> Iterator[Record]:
-        salt = self.salt
         try:
-            cursor = txn.cursor(self.db)
-            if not cursor.set_range(start):
-                raise missing(start, END)
-            before = _key_before(cursor)
-            if (before and before >= start) or cursor.key() < start:
-                raise missing(before, cursor.key())
-            before_crc = crc(salt, before)
-            for key, raw in cursor.iternext():
-                key_crc, value = crc(salt, key), raw[:-TRAILER_BYTES]
-                checksum, stored_link = trailer_of(key, raw)
-                if crc(key_crc, value) != checksum:
-                    raise changed(key)
-                if stored_link != link(before_crc, key_crc):
-                    raise missing(before, key)
-                if key == END:
-                    return
-                yield key, value
-                before, before_crc = key, key_crc
-            raise missing(before, END)
+            return Editor(self, txn.cursor(self.db)).items(start)
         except CORRUPTION as error:
             raise self.corrupt(error) from error
 
@@ -176,6 +157,33 @@ class Editor:
             raise self._table.corrupt(error) from error
         self._checksum, self._link, self._after = 0, link(before_crc, key_crc), (found, raw)
         return None
+
+    def items(self, start: bytes) -> Iterator[Record]:
+        """The records from `start` on. Each counts as found, so `store` can replace it without reading it again."""
+        cursor, salt = self._cursor, self._table.salt
+        try:
+            if not cursor.set_range(start):
+                raise missing(start, END)
+            before = _key_before(cursor)
+            if (before and before >= start) or cursor.key() < start:
+                raise missing(before, cursor.key())
+            before_crc = crc(salt, before)
+            self._after = None
+            for key, raw in cursor.iternext():
+                key_crc, value = crc(salt, key), raw[:-TRAILER_BYTES]
+                checksum, stored_link = trailer_of(key, raw)
+                if crc(key_crc, value) != checksum:
+                    raise changed(key)
+                if stored_link != link(before_crc, key_crc):
+                    raise missing(before, key)
+                if key == END:
+                    return
+                self._key_crc, self._checksum, self._link, self._raw = key_crc, checksum, stored_link, raw
+                yield key, value
+                before, before_crc = key, key_crc
+            raise missing(before, END)
+        except CORRUPTION as error:
+            raise self._table.corrupt(error) from error
 
     def store(self, key: bytes, value: bytes) -> None:
         """Must follow `find` for the same key, with no other write to the table in between."""

@@ -20,7 +20,7 @@ from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, MOD, Filters, Range
 from raftkv.state.mvcc.records import is_live
 from raftkv.state.mvcc.watch.range_index import EVERYTHING
 from raftkv.steps import run_to_end
-from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable
+from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable, Editor
 from raftkv.storage.backend.errors import CorruptionError
 from tests.support.store_writes import delete_range, new_writer
 from tests.unit.state.mvcc.support import response, run
@@ -56,14 +56,15 @@ def used(disk):
 def reads(monkeypatch):
     """The names of the tables from which a record was read, once for each."""
     names = []
-    items = CheckedTable.items
+    items, find = Editor.items, Editor.find
 
-    def counted_items(table, txn, start=b""):
-        for record in items(table, txn, start):
-            names.append(table.name)
+    def counted_items(editor, start):
+        for record in items(editor, start):
+            names.append(editor._table.name)
             yield record
 
-    monkeypatch.setattr(CheckedTable, "items", counted_items)
+    monkeypatch.setattr(Editor, "items", counted_items)
+    monkeypatch.setattr(Editor, "find", lambda editor, key: names.append(editor._table.name) or find(editor, key))
     for kind in (CheckedTable, CheckedEvents):
         monkeypatch.setattr(
             kind, "get", lambda table, *args, get=kind.get: names.append(table.name) or get(table, *args)
@@ -124,13 +125,25 @@ def test_the_first_call_after_a_start_reads_no_block_of_deleted_keys(used, reads
 def test_writes_read_only_the_live_keys(used, reads):
     assert used.keys(b"job/", b"job0") == HOLDERS
     with used.batch() as writer:
-        reads.clear()
         writer.begin()
         writer.put(b"job/1234", b"")
+        reads.clear()
         assert [state.key for state in writer.states(b"job/", b"job0")] == sorted([*HOLDERS, b"job/1234"])
         assert len(delete_range(writer, b"job/", b"job0")) == len(HOLDERS) + 1
         writer.end()
         assert reads.count("current") == 2 * (len(HOLDERS) + 1)
+
+
+@pytest.mark.sources
+def test_a_delete_reads_each_key_once(disk, reads):
+    keys = [b"job/%04d" % number for number in range(USES)]
+    write(disk, keys)
+    with disk.batch() as writer:
+        reads.clear()
+        writer.begin()
+        assert len(delete_range(writer, b"job/", b"job0")) == USES
+        writer.end()
+        assert USES <= reads.count("current") < 1.5 * USES  # a step may list a block that has become sparse
 
 
 @pytest.mark.sources
