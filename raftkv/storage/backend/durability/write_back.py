@@ -18,7 +18,8 @@ from raftkv.system.libc import find_function
 STEP_BYTES: Final = 2 << 20
 """A few milliseconds of work for a disk."""
 
-_WRITE_AND_WAIT: Final = 1 | 2 | 4
+_WRITE: Final = 2
+_WRITE_AND_WAIT: Final = 1 | _WRITE | 4
 """SYNC_FILE_RANGE_WAIT_BEFORE, WRITE and WAIT_AFTER."""
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.EPERM, errno.ESPIPE, errno.EOPNOTSUPP})
 """These errors mean that the call does not work here, not that data was lost."""
@@ -27,6 +28,12 @@ _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.EPERM, errno.
 _sync_file_range: Final = find_function("sync_file_range")
 if _sync_file_range is not None:
     _sync_file_range.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
+
+
+def start_write_back(fd: int) -> None:
+    """Lets the disk write the file's dirty pages while the caller continues. The later sync reports any error."""
+    if _sync_file_range is not None:
+        _sync_file_range(fd, 0, 0, _WRITE)
 
 
 def write_back(fd: int, size_bytes: int) -> None:

@@ -12,6 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from raftkv.storage.backend.durability.write_back import start_write_back
 from raftkv.storage.backend.environment import NEW_PAGE_BYTES, create_tables, lmdb_errors, open_file, start_file
 from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.files import if_disk_is_full
@@ -78,6 +79,7 @@ class NewStore:
         self._left_bytes -= written_bytes
         if self._left_bytes <= 0:
             self._commit()
+            start_write_back(self._fd)
             self._begin()
 
     def _commit(self) -> None:

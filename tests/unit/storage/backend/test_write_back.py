@@ -12,6 +12,8 @@ import pytest
 
 from raftkv.storage.backend.durability import write_back as module
 from raftkv.storage.backend.durability.write_back import STEP_BYTES, write_back
+from raftkv.storage.backend.snapshot.defragmentation import COMMIT_BYTES
+from raftkv.storage.backend.snapshot.new_store import NewStore
 
 pytestmark = pytest.mark.disk
 
@@ -59,6 +61,16 @@ def test_unsupported_system_call_is_ignored(monkeypatch: pytest.MonkeyPatch, cod
     assert len(kernel.calls) == 1
     monkeypatch.setattr(module, "_sync_file_range", None)
     write_back(5, 5 * STEP_BYTES)
+
+
+def test_a_new_store_is_written_while_it_is_loaded(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Without waiting, which would take an error away from the final sync."""
+    kernel = Kernel()
+    monkeypatch.setattr(module, "_sync_file_range", kernel)
+    store = NewStore(tmp_path / "new", 1 << 24)
+    store.note(COMMIT_BYTES)
+    assert [call[1:] for call in kernel.calls] == [(0, 0, 2)]
+    store.discard()
 
 
 def test_real_system_call(tmp_path: Path) -> None:
