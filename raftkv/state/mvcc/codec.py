@@ -40,6 +40,9 @@ KV_TAG: Final = 0x12
 _KEY_TAG: Final = 0x0A
 _CREATE_TAG: Final = 0x10
 _MOD_TAG: Final = 0x18
+_VERSION_TAG: Final = 0x20
+_VALUE_TAG: Final = 0x2A
+_LEASE_TAG: Final = 0x30
 
 _parse_event: Final = kv_pb2.Event.FromString
 
@@ -197,6 +200,23 @@ def locate_key(event: bytes) -> tuple[int, int]:
     if begin + size > len(event):
         raise SchemaError(f"events: an event of {len(event)} bytes cannot hold a key of {size} bytes")
     return begin, begin + size
+
+
+def locate_value(event: bytes) -> int:
+    """`put_head_bytes` of an event, without copying its value. 0 if it has no value, or a field that is unknown."""
+    try:
+        head_bytes = locate_key(event)[1]
+        for tag in (_CREATE_TAG, _MOD_TAG, _VERSION_TAG):
+            if event[head_bytes] != tag:
+                return 0
+            head_bytes = _skip_varint(event, head_bytes + 1)
+        begin = _skip_varint(event, head_bytes + 1)
+        end = begin + _varint_value(event, head_bytes + 1, begin)
+        if end < len(event) and event[end] == _LEASE_TAG:
+            end = _skip_varint(event, end + 1)
+    except (IndexError, SchemaError):
+        return 0
+    return head_bytes if event[head_bytes] == _VALUE_TAG and end == len(event) else 0
 
 
 def is_creation(event: bytes, key_end: int) -> bool:

@@ -60,7 +60,7 @@ def compress_tail(tail: bytes | memoryview) -> bytes:
     return _compress(tail) if len(tail) < DENSE_BYTES else _compress_densely(tail)
 
 
-def compress_tails(tails: list[bytes]) -> list[bytes]:
+def compress_tails(tails: list[memoryview]) -> list[bytes]:
     """`compress_tail` of each. Any thread may call it, and it releases the GIL once for many of them."""
     frames = [b""] * len(tails)
     for level in (_FAST_LEVEL, _DENSE_LEVEL):
@@ -93,14 +93,20 @@ def decompress_tail(frame: bytes | memoryview, tail_bytes: int) -> bytes:
 def compress_event(event: bytes, head_bytes: int, known: CompressedTail | None = None) -> bytes:
     """The stored form of a put's event. `head_bytes`: offset of its value, or a little before. `known` is used if it is
     the tail of this event."""
-    if not MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES or head_bytes > _MAX_HEAD_BYTES:
+    if not can_compress(event, head_bytes):
         return event
-    tail_bytes = len(event) - head_bytes
-    if known is not None and len(known[0]) == tail_bytes and event.endswith(known[0]):
-        frame = known[1]
-    else:
-        frame = compress_tail(memoryview(event)[head_bytes:])
-    stored = b"".join((_PREFIX.pack(COMPRESSED, head_bytes, tail_bytes), event[:head_bytes], frame))
+    if known is not None and len(known[0]) == len(event) - head_bytes and event.endswith(known[0]):
+        return stored_form(event, head_bytes, known[1])
+    return stored_form(event, head_bytes, compress_tail(memoryview(event)[head_bytes:]))
+
+
+def can_compress(event: bytes, head_bytes: int) -> bool:
+    return MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES and head_bytes <= _MAX_HEAD_BYTES
+
+
+def stored_form(event: bytes, head_bytes: int, frame: bytes) -> bytes:
+    """`frame`: the compressed tail. It is used only if that saves enough space."""
+    stored = b"".join((_PREFIX.pack(COMPRESSED, head_bytes, len(event) - head_bytes), event[:head_bytes], frame))
     return stored if 4 * disk_bytes(len(stored)) <= 3 * disk_bytes(len(event)) else event
 
 

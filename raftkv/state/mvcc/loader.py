@@ -10,6 +10,7 @@ Keys longer than KEY_CHUNK span several table entries. They are rare, and are wr
 from __future__ import annotations
 
 import heapq
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import islice
@@ -19,8 +20,8 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.state.mvcc.blocks import Blocks
-from raftkv.state.mvcc.codec import delete_event, encode_kv, parse_event, put_head_bytes, wrap_kv
-from raftkv.state.mvcc.compression import MAX_COMPRESSED_BYTES, MIN_COMPRESSED_BYTES, compress_event, compress_tails
+from raftkv.state.mvcc.codec import delete_event, locate_value, wrap_kv
+from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, can_compress, compress_tails, stored_form
 from raftkv.state.mvcc.hashkv import LoadedHash
 from raftkv.state.mvcc.records import LAST_SUB, has_lease, is_live
 from raftkv.state.mvcc.userkeys import FIRST_KEY, put_record
@@ -52,6 +53,8 @@ _BATCH_BYTES: Final = 2 << 20
 """Bytes of events per write batch. The last one may exceed it."""
 _ENTRY_BYTES: Final = 100
 """Memory overhead of an event."""
+_THREADS: Final = 2
+"""Compressing a batch takes about as long as reading and writing it, so the loader would often wait for one."""
 
 _Record: TypeAlias = tuple[bytes, bytes]
 """(key, record of `current`)."""
@@ -139,41 +142,28 @@ def _batches_of_events(
 
 
 def _write_compressed(store: NewStore, batches: Iterator[list[_Record]]) -> None:
-    """Writes the events. A thread compresses each batch while the next one is read, since a restore is downtime."""
-    with ThreadPoolExecutor(1, thread_name_prefix="compress") as thread:
-        previous = _Compression([], thread)
+    """Writes the events. Threads compress each batch while the next ones are read, since a restore is downtime."""
+    with ThreadPoolExecutor(_THREADS, thread_name_prefix="compress") as threads:
+        started: deque[Future[list[_Record]]] = deque()
         for events in batches:
-            started = _Compression(events, thread)
-            store.append(store.tables.events, previous.finish())
-            previous = started
-        store.append(store.tables.events, previous.finish())
+            started.append(threads.submit(_compress, events))
+            if len(started) > _THREADS:
+                store.append(store.tables.events, started.popleft().result())
+        for each in started:
+            store.append(store.tables.events, each.result())
 
 
-class _Compression:
-    """A batch of events that the thread is compressing."""
-
-    __slots__ = ("_events", "_frames", "_places", "_tails")
-
-    def __init__(self, events: list[_Record], thread: ThreadPoolExecutor) -> None:
-        self._events = events
-        self._places: list[int] = []
-        self._tails: list[bytes] = []
-        for place, (_, event) in enumerate(events):
-            if MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES:
-                state = parse_event(event)
-                # An event that differs may have a field that is unknown to raftkv.
-                if state.value and event == encode_kv(*state):
-                    self._places.append(place)
-                    self._tails.append(event[put_head_bytes(event, state.value, state.lease) :])
-        self._frames: Future[list[bytes]] = thread.submit(compress_tails, self._tails)
-
-    def finish(self) -> list[_Record]:
-        """Waits for the thread. Returns the events in their stored form."""
-        events = self._events
-        for place, tail, frame in zip(self._places, self._tails, self._frames.result(), strict=True):
-            revision, event = events[place]
-            events[place] = (revision, compress_event(event, len(event) - len(tail), (tail, frame)))
-        return events
+def _compress(events: list[_Record]) -> list[_Record]:
+    """Gives the events their stored form, and returns them."""
+    heads: dict[int, int] = {}
+    for place, (_, event) in enumerate(events):
+        if len(event) >= MIN_COMPRESSED_BYTES and (head := locate_value(event)) and can_compress(event, head):
+            heads[place] = head
+    frames = compress_tails([memoryview(events[place][1])[head:] for place, head in heads.items()])
+    for (place, head), frame in zip(heads.items(), frames, strict=True):
+        revision, event = events[place]
+        events[place] = (revision, stored_form(event, head, frame))
+    return events
 
 
 def _write_keys(

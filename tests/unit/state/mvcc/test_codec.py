@@ -16,8 +16,11 @@ from raftkv.state.mvcc.codec import (
     key_value,
     live_change,
     locate_key,
+    locate_value,
     number,
     parse_event,
+    put_head_bytes,
+    wrap_kv,
 )
 from raftkv.storage.backend.errors import SchemaError
 
@@ -36,6 +39,15 @@ def test_encoded_kv_equals_protobuf(create: int, mod: int, version: int, key: in
     assert made == kv_pb2.Event(kv=kv).SerializeToString()
     assert key_value(made) == kv.SerializeToString()
     assert parse_event(made) == fields
+
+
+@given(revisions, sizes, sizes, leases | st.just(0))
+def test_only_a_value_among_known_fields_is_located(mod: int, key_bytes: int, value_bytes: int, lease: int) -> None:
+    key, value = b"k" * max(key_bytes, 1), b"v" * value_bytes
+    event = encode_kv(key, 1, mod, mod, value, lease)
+    assert locate_value(event) == (put_head_bytes(event, value, lease) if value else 0)
+    for other in (wrap_kv(key_value(event) + b"\x78\x01"), event[:-1], delete_event(key, mod)):
+        assert locate_value(other) == 0
 
 
 @given(sizes, revisions)

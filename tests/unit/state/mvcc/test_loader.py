@@ -118,7 +118,7 @@ def test_a_thread_compresses_values_as_a_put_does(
     ]
     threads = set()
 
-    def compress_tails(tails: list[bytes]) -> list[bytes]:
+    def compress_tails(tails: list[memoryview]) -> list[bytes]:
         threads.add(threading.current_thread())
         return compression.compress_tails(tails)
 
