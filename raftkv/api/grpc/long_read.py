@@ -1,10 +1,7 @@
 """Reads with a large response: done in steps, within the budget of bytes in flight (docs/reference/limits.md).
 
-Continues a Range or read-only Txn after its first step: reserves a share of the budget, runs the remaining steps, and
-sends the response in chunks. The caller supplies a function that restarts the scan.
-
-A pin needs a commit, after which the next writes copy their pages again. A list in pages would cause hundreds, so a
-Range pins a snapshot only if a compaction has overtaken it once. A Txn always does: its compares name no revision.
+Continues a Range or read-only Txn after its first step: reserves a share of the budget, pins a snapshot, runs the
+remaining steps, and sends the response in chunks. The caller supplies a function that restarts the scan.
 """
 
 from __future__ import annotations
@@ -85,26 +82,20 @@ def first_step(scan: Scan) -> Steps[None]:
 def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]:
     """Run the remaining steps. Must start right after the first, so that the snapshot has the state that it read.
 
-    If the store is replaced meanwhile, it returns before `scan.is_done`, and the caller starts a new scan.
+    If the store is replaced meanwhile, it returns before `scan.is_done`, and the caller starts a new scan. A Range
+    defers its pin. A Txn cannot: its compares name no revision.
     """
-    if not scan.is_done:
-        with closing(backend.pin(blocks_swap=False)) as pin, closing(steps):
-            scan.txn = pin.txn
-            for _ in chain((None,), steps):
-                yield
-                if pin.is_closed:
-                    return
-
-
-def on_newest(backend: Backend, scan: RangeScan, steps: Steps[None]) -> Steps[None]:
-    """Run each of the remaining steps on the newest state. Returns before `scan.is_done` if it is overtaken."""
-    with closing(steps):
-        while not scan.is_done:
+    if scan.is_done:
+        return
+    pin = backend.defer_pin(scan.revision) if isinstance(scan, RangeScan) else backend.pin(blocks_swap=False)
+    with closing(pin), closing(steps):
+        for _ in chain((None,), steps):
             yield
-            if scan.is_overtaken:
+            if pin.is_closed:
                 return
-            scan.txn = backend.read()
-            next(steps, None)
+            if isinstance(scan, RangeScan) and pin.deferred_revision and scan.is_outrun:
+                backend.take_deferred_pins(scan.revision + 1)
+            scan.txn = backend.read() if pin.deferred_revision else pin.txn
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +117,7 @@ class LongRead:
     ) -> Job:
         """Continue `scan` right after its first step. `respond` gets the header and the chunks of the body.
 
-        If the budget is exhausted or the scan cannot be finished, what was read so far is dropped, and the read waits
+        If the budget is exhausted or the store is replaced, what was read so far is dropped, and the read waits
         without memory or a snapshot. Then `new_scan` reads the newest state. A delay keeps it linearizable.
         """
         context, node, expected_bytes = self.context, self.context.node, scan.expected_bytes
@@ -137,7 +128,7 @@ class LongRead:
             share = node.list_budget.begin_small(expected_bytes or 1, self.call.flow)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
-            must_restart, must_pin = not share.granted, False
+            must_restart = not share.granted
             while True:
                 if must_restart:
                     steps.close()
@@ -147,11 +138,11 @@ class LongRead:
                     scan = new_scan()
                     steps = first_step(scan)
                 chunks, started_s = [context.header_now()], node.now()
-                if not (yield from self._read(scan, steps, share, must_pin)):
+                if not (yield from self._read(scan, steps, share)):
                     return
                 if scan.is_done:
                     break
-                must_restart = must_pin = True
+                must_restart = True
             node.slow_requests.note("reads", 1, node.now() - started_s)
             if not self.is_still_permitted():
                 return
@@ -163,16 +154,9 @@ class LongRead:
         self.note_sent(sum(map(len, chunks)), share)
         respond(chunks, share.release)
 
-    def _read(
-        self, scan: Scan, steps: Steps[None], share: BudgetShare, must_pin: bool
-    ) -> Generator[Signal | float | None, None, bool]:
-        """Run the remaining steps within the budget. Returns False if the call has ended."""
-        backend = self.context.node.backend
-        if isinstance(scan, RangeScan) and not must_pin:
-            reading = on_newest(backend, scan, steps)
-        else:
-            reading = on_snapshot(backend, scan, steps)
-        with closing(reading):
+    def _read(self, scan: Scan, steps: Steps[None], share: BudgetShare) -> Generator[Signal | float | None, None, bool]:
+        """Run `on_snapshot` within the budget. Returns False if the call has ended."""
+        with closing(on_snapshot(self.context.node.backend, scan, steps)) as reading:
             for _ in reading:
                 yield None
                 while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):

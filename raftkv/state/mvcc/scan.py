@@ -6,7 +6,7 @@ at its edges, and for a past revision also with the events since then, each of w
 a known amount. A later page of a list starts from the count of an earlier one instead (list_counts.py).
 
 Between two steps a scan holds no cursor, only the key to continue from. So `txn` may be replaced by another transaction
-on the same snapshot, or on a later state unless the scan `is_overtaken`. A step is limited by keys and bytes, so the
+on the same snapshot, or on any later state that still has its revision. A step is limited by keys and bytes, so the
 same data always gives the same steps, unless it has to be read from disk.
 """
 
@@ -75,6 +75,7 @@ class RangeScan:
         "_newest",
         "_order",
         "_planned",
+        "_puts",
         "_resume",
         "_resume_event",
         "_revision",
@@ -99,6 +100,7 @@ class RangeScan:
         self._revision = query.revision or newest
         self._changes = state.range_cache.changes
         """The cache's count of writes at the start."""
+        self._puts = state.puts
         self._count = 0
         self._resume = query.key
         """The key from which the current phase continues."""
@@ -172,9 +174,13 @@ class RangeScan:
         self.is_done = True
 
     @property
-    def is_overtaken(self) -> bool:
-        """Its revision was compacted after it began, so the newest state may lack what it has yet to read."""
-        return self._revision < self._state.compacted_revision
+    def revision(self) -> int:
+        return self._revision
+
+    @property
+    def is_outrun(self) -> bool:
+        """More keys were put since it began than a step reads. On ever later states it might never reach its end."""
+        return self._state.puts - self._puts > KEYS_PER_STEP
 
     @property
     def is_joined(self) -> bool:

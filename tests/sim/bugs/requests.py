@@ -196,7 +196,6 @@ def snapshot_never_unpinned() -> Iterator[Replacement]:
             pin.close()
 
     yield long_read, "on_snapshot", on_snapshot
-    yield long_read, "on_newest", on_snapshot
 
 
 @bug("a leadership transfer never sends TimeoutNow", operations="move_leader", faults="none")

@@ -114,10 +114,10 @@ def test_a_range_without_leader_or_quorum_is_rejected(fake_node: FakeNode, kv: A
     assert invoke(kv.range, serializable).failure is None
 
 
-def test_long_range_reads_one_revision_without_a_pin(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+def test_long_range_reads_one_snapshot_and_releases_it(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
     """G-13, RNG-20: what is written between two steps is not seen."""
     call = invoke(kv.range, ALL)
-    assert (call.replies, fake_node.backend.pin_count, len(fake_node.tasks)) == ([], 0, 1)
+    assert (call.replies, fake_node.backend.pin_count, len(fake_node.tasks)) == ([], 1, 1)
     fake_node.put(b"later")
     fake_node.apply((Kind.DELETE_RANGE, raw(rpc_pb2.DeleteRangeRequest(key=b"9"))))
 
@@ -130,35 +130,24 @@ def test_long_range_reads_one_revision_without_a_pin(fake_node: FakeNode, kv: An
     assert fake_node.slow_requests.total == 0
 
 
-def compact_all(fake_node: FakeNode) -> int:
-    """Updates a key, and removes all earlier revisions. Returns the new one."""
-    fake_node.put(b"9")
-    store = fake_node.store
-    fake_node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=store.current_revision))))
-    store.compaction.remove_batch(fake_node.backend.begin_write())
-    return store.current_revision
+def test_long_range_leaves_the_write_transaction_open(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+    commits = fake_node.backend.commit_durations
+    fake_node.backend.begin_write()
+    before, call = commits.count, invoke(kv.range, ALL)
+    fake_node.run_steps()
+    assert (len(call.replies), commits.count) == (1, before)
 
 
-def test_overtaken_range_starts_again_only_once(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
-    call = invoke(kv.range, ALL)
-    revision = compact_all(fake_node)
-    while not fake_node.backend.pin_count:
+@pytest.mark.parametrize("options", [{}, {"limit": 1}, {"count_only": True}, {"sort_order": "DESCEND", "limit": 1}])
+def test_long_range_ends_while_keys_are_appended_faster_than_it_reads(
+    fake_node: FakeNode, kv: Any, small_steps: int, options: dict[str, Any]
+) -> None:
+    """Concurrent lists share the steps, so each may be slower than the writers of a queue or a log."""
+    call = invoke(kv.range, rpc_pb2.RangeRequest(key=b"0", range_end=b"z", **options))
+    for step in range(20 * small_steps):
+        fake_node.put(*(b"a%04d/%d" % (step, each) for each in range(scan_module.KEYS_PER_STEP + 1)))
         fake_node.scheduler.run(max_steps=1)
-    compact_all(fake_node)
-
-    fake_node.run_steps()
-
-    response = rpc_pb2.RangeResponse.FromString(call.replies[0])
-    assert (len(response.kvs), response.count) == (small_steps, small_steps)
-    assert response.header.revision == response.kvs[-1].mod_revision == revision
-    assert fake_node.backend.pin_count == 0
-
-
-def test_overtaken_range_of_a_past_revision_is_rejected(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
-    call = invoke(kv.range, rpc_pb2.RangeRequest(key=b"\x00", range_end=b"\x00", revision=small_steps + 1))
-    compact_all(fake_node)
-    fake_node.run_steps()
-    assert call.failure == (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
+    assert [rpc_pb2.RangeResponse.FromString(reply).count for reply in call.replies] == [small_steps]
 
 
 def test_slow_range_is_counted(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
@@ -169,12 +158,8 @@ def test_slow_range_is_counted(fake_node: FakeNode, kv: Any, small_steps: int) -
     assert fake_node.slow_requests.total == 1
 
 
-ALL_IN_TXN = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=ALL)])
-
-
-def test_cancelled_long_read_releases_its_snapshot(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
-    call = invoke(kv.txn, ALL_IN_TXN)
-    assert fake_node.backend.pin_count == 1
+def test_cancelled_long_range_releases_its_snapshot(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+    call = invoke(kv.range, ALL)
     call.cancelled = True
     fake_node.run_steps()
     assert (call.replies, fake_node.backend.pin_count) == ([], 0)
@@ -189,16 +174,16 @@ def test_a_rejected_range_holds_no_snapshot(fake_node: FakeNode, kv: Any, small_
     assert (fake_node.backend.pin_count, fake_node.tasks) == (0, [])
 
 
-def test_long_txn_is_rejected_while_all_pins_are_in_use(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
+def test_long_range_is_rejected_while_all_pins_are_in_use(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
     """The rest is served once snapshots are free."""
     pins = [fake_node.backend.pin() for _ in range(MAX_PINS)]
-    call = invoke(kv.txn, ALL_IN_TXN)
+    call = invoke(kv.range, ALL)
     assert call.failure == STORE_BUSY
     for pin in pins:
         pin.close()
-    call = invoke(kv.txn, ALL_IN_TXN)
+    call = invoke(kv.range, ALL)
     fake_node.run_steps()
-    assert rpc_pb2.TxnResponse.FromString(call.replies[0]).responses[0].response_range.count == small_steps
+    assert rpc_pb2.RangeResponse.FromString(call.replies[0]).count == small_steps
 
 
 def test_read_only_txn_compares_many_keys_in_steps(

@@ -170,9 +170,10 @@ def test_range_cancelled_while_reading_releases_everything(node: FakeNode, kv: A
     """RNG-20: by its deadline, or because the client disconnected."""
     call = start_range(kv)
     node.scheduler.step(node.tasks[0])
+    assert node.backend.pin_count == 1
     assert node.list_budget.in_flight_bytes > 0
     call.cancel()
-    assert (node.tasks, node.list_budget.in_flight_bytes) == ([], 0)
+    assert (node.backend.pin_count, node.list_budget.in_flight_bytes) == (0, 0)
     node.run_steps()
     assert call.replies == []
 
@@ -187,10 +188,10 @@ def test_range_that_outgrows_the_budget_pauses(node: FakeNode, kv: Any) -> None:
     second = start_range(kv, key=b"g", range_end=b"i")
     node.run_steps()
     assert (len(first.replies), second.replies) == (1, [])
-    assert (node.list_budget.waiting, node.backend.pin_count) == (1, 0)
+    assert (node.list_budget.waiting, node.backend.pin_count) == (1, 1)
     third = start_range(kv, key=b"g", range_end=b"i")
     second.cancel()
-    assert node.list_budget.waiting == 0
+    assert (node.backend.pin_count, node.list_budget.waiting) == (0, 0)
     node.run_steps()
     assert third.replies == [], "it has come as far as the second one"
     first.release()

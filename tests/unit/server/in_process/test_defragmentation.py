@@ -86,20 +86,19 @@ ALL = {"key": b"k", "range_end": b"l", "serializable": True}
     ],
     ids=["range", "txn"],
 )
-async def test_a_list_that_waits_does_not_prevent_the_swap(
+async def test_a_list_that_waits_with_its_snapshot_starts_again_after_the_swap(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, method, request_, count_of
 ) -> None:
-    """A Range continues in the new file. A Txn loses its snapshot, and starts again."""
+    """Otherwise slow or overlapping lists keep a full store from being defragmented."""
     monkeypatch.setattr(scan, "KEYS_PER_STEP", 5)
     member = await (await make_cluster("--max-list-bytes-in-flight=1048576", size=1).start()).leader()
     await asyncio.gather(*(member.put(b"k%03d" % number, bytes(number // 50 * 50_000)) for number in range(100)))
     budget, backend = member.node.list_budget, member.node.backend
     slow_client = budget.acquire(1)
     call = Api(member).call(f"etcdserverpb.KV/{method}", request_)
-    await until(lambda: budget.waiting, "the list waits for the budget")
-    assert backend.pin_count == (method == "Txn")
+    await until(lambda: budget.waiting and backend.pin_count, "the list waits for the budget")
     await member.node.defragment()
     await member.put(b"k after the swap")
     slow_client.close()
     await until(lambda: call.status, "the list has finished")
-    assert (count_of(call.replies[0]), backend.pin_count) == (100 + (method == "Txn"), 0)
+    assert (count_of(call.replies[0]), backend.pin_count) == (101, 0)
