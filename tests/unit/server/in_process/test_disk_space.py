@@ -128,6 +128,7 @@ async def test_a_member_says_once_that_an_expired_lease_waits_for_space(
         assert not postponed(member)
         expired = Mock(return_value=[1])
         monkeypatch.setattr(Lessor, "expired", expired)
+        monkeypatch.setattr(Lessor, "has_expired", Mock(return_value=True))
         await until(lambda: expired.call_count > 2 and postponed(member) == ["expiring leases"], "it says so")
         assert member.node.store.live_keys
         disk.end()
