@@ -216,7 +216,7 @@ def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
 
 def _check_data_dir_is_kept(inputs: Inputs) -> None:
     """A new store in the default directory would hide the data in the named one, or be on no volume. A member that has
-    always run in the default directory goes on there."""
+    always run in the default directory continues there."""
     if inputs.ignored_data_dir is None:
         return
     (named, why), default = inputs.ignored_data_dir, inputs.values.get("data-dir")
