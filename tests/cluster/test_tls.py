@@ -150,6 +150,14 @@ def test_member_of_another_ca_is_kept_out_until_its_certificate_is_replaced(secu
     cluster.wait_same_hash()
 
 
+def _is_rejected(client: Client) -> bool:
+    try:
+        client.put(b"k")
+    except grpc.RpcError:
+        return True
+    return False
+
+
 def test_a_removed_ca_of_clients_is_rejected_while_peers_keep_that_of_the_members(tmp_path: Path) -> None:
     """Both ports have one CA file, and it loses both CAs before the members have their new certificates."""
     cluster = SecureCluster(RAFTKV, tmp_path, 2, [STABLE_LEADER])
@@ -171,11 +179,10 @@ def test_a_removed_ca_of_clients_is_rejected_while_peers_keep_that_of_the_member
         connected.put(b"k")
         write(members_ca.ca, new.ca.read_bytes())
         for rejected in (client(old), client(members_ca)):
-            with pytest.raises(grpc.RpcError):
-                rejected.put(b"k")
+            assert _is_rejected(rejected)
         first.wait_logged("closing connection whose certificate is no longer accepted")
-        with pytest.raises(grpc.RpcError):
-            connected.put(b"k")
+        # The line precedes the GOAWAY, and a call that crosses that is still served.
+        wait_until("the connection has ended", lambda: _is_rejected(connected))
         second.wait_logged("does not accept the member's own certificate")
         client(new).put(b"k")  # needs both members
         assert "lost connection to peer" not in first.log_text() + second.log_text()
