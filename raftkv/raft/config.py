@@ -43,8 +43,6 @@ class Config:
     pre_vote: bool = True
     check_quorum: bool = True
     """A leader without a quorum steps down, and followers ignore candidates while their leader is alive."""
-    disable_proposal_forwarding: bool = False
-    """A follower rejects proposals instead of forwarding them to the leader."""
 
     def validate(self) -> None:
         """Raises BadConfig."""

@@ -576,8 +576,6 @@ class Raft:
         """Follower: the leader does not respond. The entry appears in the log, or it does not."""
         if self.lead == NOBODY:
             raise ProposalDropped("no leader")
-        if self.config.disable_proposal_forwarding:
-            raise ProposalDropped("not the leader, and proposal forwarding is disabled")
         self._send(Message(MessageType.PROP, self.lead, entries=message.entries))
 
     def _reject_proposal(self, message: Message) -> None:
