@@ -120,6 +120,7 @@ def test_a_member_of_the_host_joins_by_snapshot_and_either_can_lead(machine: Mac
     flags = ("--name=host", f"--initial-cluster={peers}", "--initial-cluster-state=existing", *SLOW_ELECTIONS)
     joining = Server(RAFTKV, tmp_path, flags)
     joining.peer_url = peer_url
+    joining.skips_search = False  # which would make it a founder
     with ExitStack() as stack:
         stack.callback(joining.stop)
         arm = stack.enter_context(machine.serve("/data/member"))
