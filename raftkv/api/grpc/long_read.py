@@ -17,7 +17,6 @@ from raftkv.api.long_call import called_back
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
-from raftkv.state.mvcc.scan import RangeScan
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
@@ -82,20 +81,15 @@ def first_step(scan: Scan) -> Steps[None]:
 def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]:
     """Run the remaining steps. Must start right after the first, so that the snapshot has the state that it read.
 
-    If the store is replaced meanwhile, it returns before `scan.is_done`, and the caller starts a new scan. A Range
-    defers its pin. A Txn cannot: its compares name no revision.
+    If the store is replaced meanwhile, it returns before `scan.is_done`, and the caller starts a new scan.
     """
-    if scan.is_done:
-        return
-    pin = backend.defer_pin(scan.revision) if isinstance(scan, RangeScan) else backend.pin(blocks_swap=False)
-    with closing(pin), closing(steps):
-        for _ in chain((None,), steps):
-            yield
-            if pin.is_closed:
-                return
-            if isinstance(scan, RangeScan) and pin.deferred_revision and scan.is_outrun:
-                backend.take_deferred_pins(scan.revision + 1)
-            scan.txn = backend.read() if pin.deferred_revision else pin.txn
+    if not scan.is_done:
+        with closing(backend.pin(blocks_swap=False)) as pin, closing(steps):
+            scan.txn = pin.txn
+            for _ in chain((None,), steps):
+                yield
+                if pin.is_closed:
+                    return
 
 
 @dataclass(frozen=True, slots=True)

@@ -141,7 +141,6 @@ class Compactor:
     def _delete(self, events: int) -> float:
         """Runs one step. Returns how long it took."""
         began_s, compaction = time.perf_counter(), self._store.compaction
-        self._backend.take_deferred_pins(self._store.compacted_revision)
         self._backend.reserve_batch(0, PAGES_PER_EVENT * events, deletes_events=True)
         try:
             compaction.remove_batch(self._backend.begin_write(), events)

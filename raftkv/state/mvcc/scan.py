@@ -1,4 +1,4 @@
-"""A Range in small steps, at one revision.
+"""A Range in small steps, on one snapshot.
 
 A scan has two phases. *Collect* walks the interval until it has what the query needs. If a limit ends that early, the
 remaining keys are only *counted*: with the block counters where a block is completely inside the interval, one by one
@@ -6,8 +6,8 @@ at its edges, and for a past revision also with the events since then, each of w
 a known amount. A later page of a list starts from the count of an earlier one instead (list_counts.py).
 
 Between two steps a scan holds no cursor, only the key to continue from. So `txn` may be replaced by another transaction
-on the same snapshot, or on any later state that still has its revision. A step is limited by keys and bytes, so the
-same data always gives the same steps, unless it has to be read from disk.
+on the same snapshot. The first step uses the shared read transaction, and only a longer scan pins a snapshot. A step is
+limited by keys and bytes, so the same data always gives the same steps, unless it has to be read from disk.
 """
 
 from __future__ import annotations
@@ -75,7 +75,6 @@ class RangeScan:
         "_newest",
         "_order",
         "_planned",
-        "_puts",
         "_resume",
         "_resume_event",
         "_revision",
@@ -94,13 +93,12 @@ class RangeScan:
         state.check_readable(query.revision)
         self._state = state
         self.txn = txn
-        """May be replaced between steps."""
+        """May be replaced between steps by another transaction on the same snapshot."""
         self.query = query
         self._newest = newest
         self._revision = query.revision or newest
         self._changes = state.range_cache.changes
         """The cache's count of writes at the start."""
-        self._puts = state.puts
         self._count = 0
         self._resume = query.key
         """The key from which the current phase continues."""
@@ -172,15 +170,6 @@ class RangeScan:
             yield
         self._note_count()
         self.is_done = True
-
-    @property
-    def revision(self) -> int:
-        return self._revision
-
-    @property
-    def is_outrun(self) -> bool:
-        """More keys were put since it began than a step reads. On ever later states it might never reach its end."""
-        return self._state.puts - self._puts > KEYS_PER_STEP
 
     @property
     def is_joined(self) -> bool:
@@ -448,7 +437,7 @@ class RangeScan:
                 if record < newer:
                     count += len(record) > HEADER_BYTES
                 else:
-                    stored = older_stored(self.txn, tables, key, record, revision)
+                    stored = older_stored(self.txn, tables, key, record, self._revision)
                     if stored is not None:
                         count += 1
                         bytes_left -= len(stored)
@@ -468,10 +457,7 @@ class RangeScan:
         events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         timer = StepTimer()
         events, compacted = self._state.tables.events, self._state.compacted_revision
-        later = newer_than(self._newest)
         for revision, event in events.since(self.txn, self._resume_event, compacted, self._newest):
-            if revision >= later:  # the block counters were read before it
-                break
             key, change = live_change(event)
             if key >= start and (end is None or key < end):
                 self._count -= change

@@ -492,28 +492,11 @@ class Backend:
 
         Raises TooManyPinsError at MAX_PINS, and while `reject_pins`.
         """
-        self._check_may_pin()
-        self.commit()
-        return self._pins.add(self._open.begin(), blocks_swap=blocks_swap)
-
-    def defer_pin(self, revision: int) -> ReadPin:
-        """As `pin`, but it has no snapshot until `take_deferred_pins`, and does not block a swap."""
-        assert revision > 0
-        self._check_may_pin()
-        pin = self._pins.add(None, blocks_swap=False)
-        pin.deferred_revision = revision
-        return pin
-
-    def take_deferred_pins(self, before_revision: int) -> None:
-        """Pins the newest state for the readers of earlier revisions. Must precede the removal of those."""
-        for pin in self._pins.deferred_before(before_revision):
-            self.commit()
-            pin.take(self._open.begin())
-
-    def _check_may_pin(self) -> None:
         if self.reject_pins:
             raise TooManyPinsError("the store is about to be replaced; retry later")
         self._pins.check_space()
+        self.commit()
+        return self._pins.add(self._open.begin(), blocks_swap=blocks_swap)
 
     @property
     def pin_count(self) -> int:

@@ -1,9 +1,6 @@
 """Pinned snapshots: read transactions that outlive the next commit, for long reads and for sending snapshots.
 
 A pin costs disk space, never correctness: LMDB does not reuse the pages that it can see.
-
-It also needs a commit, after which the next writes copy their pages again. A list in pages would cause hundreds. So the
-reader of one revision may *defer* its pin, and read the newest state for as long as that serves it as well.
 """
 
 from __future__ import annotations
@@ -21,31 +18,20 @@ MAX_PINS: Final = 1000
 class ReadPin:
     """One pinned snapshot. Close it soon, because LMDB reuses none of its pages until then."""
 
-    __slots__ = ("_on_close", "_txn", "blocks_swap", "deferred_revision", "is_closed")
+    __slots__ = ("_on_close", "blocks_swap", "is_closed", "txn")
 
-    def __init__(self, txn: ReadTxn | None, on_close: Callable[[ReadPin], None], *, blocks_swap: bool) -> None:
-        self._txn = txn
-        self.deferred_revision = 0
-        """The revision that its reader needs, while it has no snapshot. Otherwise 0."""
+    def __init__(self, txn: ReadTxn, on_close: Callable[[ReadPin], None], *, blocks_swap: bool) -> None:
+        self.txn = txn
         self.blocks_swap = blocks_swap
         """Otherwise it is closed when the store is replaced. A SnapshotReader then continues on the old file, and a
         range starts again."""
         self.is_closed = False
         self._on_close = on_close
 
-    @property
-    def txn(self) -> ReadTxn:
-        assert self._txn is not None, "the pin is deferred"
-        return self._txn
-
-    def take(self, txn: ReadTxn) -> None:
-        self._txn, self.deferred_revision = txn, 0
-
     def close(self) -> None:
         """Closes `txn` and its cursors. Idempotent."""
         self.is_closed = True
-        if self._txn is not None:
-            self._txn.abort()
+        self.txn.abort()
         self._on_close(self)
 
 
@@ -66,13 +52,10 @@ class Pins:
         if len(self._open) >= self.limit:
             raise TooManyPinsError(f"{self.limit} snapshots are already pinned")
 
-    def add(self, txn: ReadTxn | None, *, blocks_swap: bool) -> ReadPin:
+    def add(self, txn: ReadTxn, *, blocks_swap: bool) -> ReadPin:
         pin = ReadPin(txn, self._open.discard, blocks_swap=blocks_swap)
         self._open.add(pin)
         return pin
-
-    def deferred_before(self, revision: int) -> list[ReadPin]:
-        return [pin for pin in self._open if 0 < pin.deferred_revision < revision]
 
     def clear(self) -> None:
         """Call before closing the environment, which aborts all their transactions."""

@@ -52,8 +52,6 @@ class Harness:
     def begin_write(self) -> object:
         return object()
 
-    def take_deferred_pins(self, _before_revision: int) -> None: ...
-
     def reserve_batch(self, value_bytes: int, pages: int, *, deletes_events: bool) -> None:
         assert deletes_events
         if self.no_space:

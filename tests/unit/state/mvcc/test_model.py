@@ -219,22 +219,6 @@ class StoreModel(RuleBasedStateMachine):
                 assert response(self.disk.store.range(txn, query)) == expected
                 assert result.revision == self.model.revision
 
-    @rule(options=some_range, back=st.integers(0, 12), batches=st.lists(some_batch, min_size=1, max_size=3))
-    def read_between_writes(self, options: dict[str, object], back: int, batches: list[list[list[tuple]]]) -> None:
-        revision = max(self.model.revision - back, self.model.compacted, 1) if back else 0
-        request = rpc_pb2.RangeRequest(revision=revision, **options)
-        expected = self.model.range(request, self.model.revision)
-        with self.disk.read() as txn:
-            scan = self.disk.store.scan(txn, RangeQuery.from_request(request))
-            steps = scan.steps()
-            next(steps, None)
-        while not scan.is_done:
-            if batches:
-                self.write(batches.pop())
-            with self.disk.read() as scan.txn:
-                next(steps, None)
-        assert response(scan.result()) == expected
-
     @rule(ends=st.tuples(st.integers(0, len(BOUNDS) - 1), st.integers(1, len(BOUNDS))), back=st.integers(0, 12))
     def count(self, ends: tuple[int, int], back: int) -> None:
         """RNG-07 by the block counters, both for count_only and for what a limit leaves."""

@@ -160,31 +160,3 @@ def test_scan_continues_in_another_transaction_of_the_same_snapshot(
     assert len(response(result).kvs) == 30
     assert result.revision == revision - 1
     pinned.abort()
-
-
-@pytest.mark.parametrize("revision", [0, 25])
-@pytest.mark.parametrize(
-    "options",
-    [{}, {"limit": 3}, {"count_only": True}, {"keys_only": True}, {"limit": 4, "sort_target": 3, "sort_order": 2}],
-)
-def test_scan_continues_on_later_states(monkeypatch: pytest.MonkeyPatch, options: dict, revision: int) -> None:
-    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 1)
-    disk = Disk(block_entries=8)
-    fill(disk, 40)
-    disk.delete(b"k0002", b"k0004")
-    query = RangeQuery(b"k0001", b"k0038", revision=revision, **options)
-    with disk.read() as txn:
-        expected = disk.store.range(txn, query)
-        scan = disk.store.scan(txn, query)
-        steps = scan.steps()
-        next(steps)
-    for number in itertools.count():
-        disk.delete(b"k%04d" % (37 - number))
-        disk.put(b"k0020/%d" % number)
-        disk.put(b"k0005", b"new")
-        with disk.read() as scan.txn:
-            next(steps, None)
-        if scan.is_done:
-            break
-    assert scan.result() == expected
-    disk.close()
