@@ -37,7 +37,7 @@ def one_leads(dcs: ModuleType, port: int) -> None:
     assert first.update_leader(cluster, 1000)
     until(lambda: second.get_cluster().status.last_lsn == 1000)
     assert first.write_sync_state("first", "second", 0)
-    assert first.manual_failover("first", "second")
+    assert first.manual_failover("first", "second", site=None)
     assert first.delete_cluster()
 
 
