@@ -125,6 +125,10 @@ class _Merger:
         index, lost_values = source.index, source.lost_values
         gap_revisions = [revision for at, revision in other.revisions_at_gaps.items() if index is None or at <= index]
         has_all_entries = not gap_revisions and other.source.index is not None and not other.losses.entries
+        # Only then was a lease that we lack revoked. Its grant may be among entries that only their store has applied.
+        knows_their_leases = "leases" not in self._incomplete and all(
+            revision > other.source.revision for revision in self._best.revisions_at_gaps.values()
+        )
         for each in theirs.store.states(donor.read(), b"\0", b"\0"):
             is_ours_certain = each.key not in self._lost and source.knows_all_keys
             if is_ours_certain or not each.version or each.key in lost_there:
@@ -134,7 +138,7 @@ class _Merger:
                 ours=self._ours(each.key),
                 theirs=each,
                 is_lost=each.key in self._lost,
-                is_lease_revoked=is_lease_missing and "leases" not in self._incomplete,
+                is_lease_revoked=is_lease_missing and knows_their_leases,
                 lost_revision=lost_values.get(each.key, 0),
                 exact_revision=other.exact_revision,
                 gap_revision=max(gap_revisions, default=0),

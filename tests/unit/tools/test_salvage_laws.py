@@ -30,7 +30,7 @@ from tests.support.histories import Left, Life, Step
 from tests.support.salvage import store_file, wal_file, zero_pages
 
 CASES_PER_LIFE = 20
-CI_SEEDS = (0, 3, 4, 5, 16, 29, 45, 52, 60)
+CI_SEEDS = (0, 3, 4, 5, 16, 29, 45, 52, 60, 82)
 """Each of them has found a fault."""
 WARNINGS_OF_OLD_KEYS = (
     "end of the WAL is lost",
