@@ -130,6 +130,18 @@ def test_long_range_reads_one_snapshot_and_releases_it(fake_node: FakeNode, kv: 
     assert fake_node.slow_requests.total == 0
 
 
+@pytest.mark.parametrize("options", [{}, {"limit": 1}, {"count_only": True}, {"sort_order": "DESCEND", "limit": 1}])
+def test_long_range_ends_while_keys_are_appended_faster_than_it_reads(
+    fake_node: FakeNode, kv: Any, small_steps: int, options: dict[str, Any]
+) -> None:
+    """Concurrent lists share the steps, so each may be slower than the writers of a queue or a log."""
+    call = invoke(kv.range, rpc_pb2.RangeRequest(key=b"0", range_end=b"z", **options))
+    for step in range(20 * small_steps):
+        fake_node.put(*(b"a%04d/%d" % (step, each) for each in range(scan_module.KEYS_PER_STEP + 1)))
+        fake_node.scheduler.run(max_steps=1)
+    assert [rpc_pb2.RangeResponse.FromString(reply).count for reply in call.replies] == [small_steps]
+
+
 def test_slow_range_is_counted(fake_node: FakeNode, kv: Any, small_steps: int) -> None:
     """G-59."""
     invoke(kv.range, ALL)
