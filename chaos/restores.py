@@ -134,6 +134,7 @@ class Restores:
                         async for event in events:
                             keys[event.kv.key], revision = event.kv.value, event.kv.mod_revision
                 except Compacted:
-                    self._copies[name], revision = Copy(keys, self._copies[name].compactions + 1), 0
+                    # Without keys until it has listed again, which the next restore waits for.
+                    self._copies[name], revision = Copy({}, self._copies[name].compactions + 1), 0
                 except EtcdError:
                     await asyncio.sleep(RETRY_INTERVAL_S)
