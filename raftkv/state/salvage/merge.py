@@ -18,6 +18,7 @@ from raftkv.state.mvcc.store import Store
 from raftkv.state.mvcc.writer import Writer
 from raftkv.state.salvage.choice import salvage_one
 from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.schema import pack_lease_id
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -125,20 +126,15 @@ class _Merger:
         index, lost_values = source.index, source.lost_values
         gap_revisions = [revision for at, revision in other.revisions_at_gaps.items() if index is None or at <= index]
         has_all_entries = not gap_revisions and other.source.index is not None and not other.losses.entries
-        # Only then was a lease that we lack revoked. Its grant may be among entries that only their store has applied.
-        knows_their_leases = "leases" not in self._incomplete and all(
-            revision > other.source.revision for revision in self._best.revisions_at_gaps.values()
-        )
         for each in theirs.store.states(donor.read(), b"\0", b"\0"):
             is_ours_certain = each.key not in self._lost and source.knows_all_keys
             if is_ours_certain or not each.version or each.key in lost_there:
                 continue
-            is_lease_missing = each.lease != 0 and each.lease not in self._state.lessor
             facts = Facts(
                 ours=self._ours(each.key),
                 theirs=each,
                 is_lost=each.key in self._lost,
-                is_lease_revoked=is_lease_missing and knows_their_leases,
+                is_lease_revoked=self._is_revoked(each.lease, other.source),
                 lost_revision=lost_values.get(each.key, 0),
                 exact_revision=other.exact_revision,
                 gap_revision=max(gap_revisions, default=0),
@@ -147,6 +143,15 @@ class _Merger:
             if (decision := decide(facts)) is not Decision.SKIP:
                 self._put(each, theirs, is_confirmed=decision is Decision.TAKE)
         self._take_accounts(donor)
+
+    def _is_revoked(self, lease: int, donor: Gaps) -> bool:
+        """A lease that we lack was revoked, unless its grant may be among entries that only their store has applied.
+        One that they have only from their replay was granted in the log, which we have too."""
+        if not lease or lease in self._state.lessor or "leases" in self._incomplete:
+            return False
+        if all(revision > donor.revision for revision in self._best.revisions_at_gaps.values()):
+            return True
+        return "leases" not in donor.incomplete_tables and pack_lease_id(lease) not in donor.tables["leases"]
 
     def _ours(self, key: bytes) -> KeyState | None:
         deleted_at = self._best.dropped_keys.get(key)
@@ -163,6 +168,8 @@ class _Merger:
         writer.begin()
         writer.put(taken.key, taken.value, taken.lease)
         state.lessor.move(txn, writer.lease_moves)
+        if taken.lease:  # it is no move if our value already named the lease, even one that we lacked
+            state.lessor.attach(txn, taken.key, taken.lease)
         self._history_before = writer.end()
         writer.finish()
         if backend.commit_due:
