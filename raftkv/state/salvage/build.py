@@ -50,23 +50,31 @@ class Built(NamedTuple):
     """Key -> its revision, for keys whose value in the new store is a placeholder, or may be outdated."""
     problems: list[str]
     """What else is lost, other than history."""
+    unattached: list[bytes]
+    """Keys that name a lease which the intact table of leases lacks: their page is of another commit."""
+
+
+def lost_ttl_text(lease: int) -> str:
+    return f"lease {lease:x} has lost its TTL, and gets one of {SUBSTITUTE_TTL_S} s"
 
 
 def build(gaps: Gaps, path: Path, *, compress: bool) -> Built:
     """Creates the file `path`. Raises NoSpaceError or OSError, and then leaves no file."""
     store = NewStore(path, _MAX_TIMES * gaps.store.size_bytes)
     try:
-        built = Built(gaps.lost_values, [_CONTENTS[name] for name in gaps.incomplete_tables])
+        built = Built(gaps.lost_values, [_CONTENTS[name] for name in gaps.incomplete_tables], [])
         leases = dict(gaps.tables["leases"])
 
         def attach(key: bytes, lease: int) -> None:
             if pack_lease_id(lease) not in leases and "leases" in gaps.incomplete_tables:
                 leases[pack_lease_id(lease)] = pack_lease(SUBSTITUTE_TTL_S, 0)
-                built.problems.append(f"lease {lease:x} has lost its TTL, and gets one of {SUBSTITUTE_TTL_S} s")
+                built.problems.append(lost_ttl_text(lease))
             if pack_lease_id(lease) in leases:
                 entry = pack_lease_key(lease, key)
                 store.tables.lease_keys.put(store.txn, *entry)
                 store.note(sum(map(len, entry)))
+            else:
+                built.unattached.append(key)
 
         load_history(store, _history(gaps), attach, compress=compress)
         if not gaps.knows_all_keys:

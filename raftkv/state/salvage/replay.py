@@ -26,11 +26,13 @@ from raftkv.state.apply.batch import (
     requests_in,
 )
 from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import apply_offline
 from raftkv.state.apply.txn import needs_value
 from raftkv.state.lease.errors import LeaseNotFound
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.userkeys import get_record
+from raftkv.state.salvage.build import SUBSTITUTE_TTL_S, lost_ttl_text
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import CURRENT_HEADER
 
@@ -80,6 +82,7 @@ class Replay:
         self._uncertain = dict(built.uncertain)
         """Key -> a revision. It is uncertain unless it has been written since."""
         self._problems = list(built.problems)
+        self._unattached = built.unattached
         self._lost_before = gaps.lost_before
         self.revisions_at_gaps: Final[dict[int, int]] = {}
         """The first index of each run of missing entries -> the revision before it."""
@@ -120,10 +123,26 @@ class Replay:
         if log.is_end_lost:
             self._problems.append("the end of the WAL is lost, and with it perhaps the last writes")
         keys = sorted(filter(self._is_uncertain, self._uncertain))
+        for key in sorted(set(self._unattached).difference(keys)):
+            self._attach(key)
         if not self._is_exact and not (lost_entries or keys or self._problems):
             self._problems.append("some requests in the WAL depend on a lost value, so revisions may have changed")
         overwritten_at = max(map(self._mod_revision, self._uncertain), default=0)
         return Losses(lost_entries, keys, self._problems, max(self._lost_before, overwritten_at))
+
+    def _attach(self, key: bytes) -> None:
+        """Otherwise it would never expire: a replayed put that names the same lease again attaches nothing."""
+        backend, lessor = self._backend, self._applier.machines.lessor
+        state = self._store.get(backend.read(), key)
+        if state is None or not state.lease:
+            return
+        backend.reserve_batch(len(key), PAGES_PER_REQUEST)
+        if state.lease not in lessor:
+            lessor.grant(backend.begin_write(), state.lease, SUBSTITUTE_TTL_S)
+            self._problems.append(lost_ttl_text(state.lease))
+        lessor.attach(backend.begin_write(), key, state.lease)
+        if backend.commit_due:
+            backend.commit()
 
     def _mod_revision(self, key: bytes) -> int:
         record = get_record(self._backend.read(), self._store.tables, key)

@@ -12,6 +12,7 @@ import pytest
 from raftkv.pb import rpc_pb2
 from raftkv.raft.types import Entry
 from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_batch
+from raftkv.state.apply.offline import load_applier
 from raftkv.state.mvcc.codec import delete_event
 from raftkv.state.mvcc.store import Store
 from raftkv.state.salvage.build import build
@@ -102,6 +103,24 @@ def test_writes_that_may_depend_on_a_lost_entry_are_reported(
     machine: Machine, tmp_path: Path, later: Request, keys: list[bytes]
 ) -> None:
     assert salvaged(machine, tmp_path, log_of(3, later)).losses.keys == keys
+
+
+@pytest.mark.parametrize(
+    ("log", "problems"),
+    [
+        (log_of(2, grant(1), put(b"a", b"first value", lease=1)), []),
+        (NO_LOG, ["lease 1 has lost its TTL, and gets one of 3600 s"]),
+    ],
+)
+def test_a_key_that_is_newer_than_the_table_of_leases_is_attached(
+    machine: Machine, tmp_path: Path, log: Log, problems: list[str]
+) -> None:
+    gaps = gaps_of(machine, tmp_path / "copy")
+    gaps.tables["leases"].clear()  # as in the commit before
+    result = salvage([gaps], log, tmp_path)
+    assert (result.losses.keys, result.losses.problems) == ([], problems)
+    with closing(Backend.open(result.store_dir)) as backend:
+        assert load_applier(backend, Store(backend.tables)).machines.lessor.keys(backend.read(), 1) == [b"a"]
 
 
 def test_a_rejection_is_doubted_if_a_table_is_incomplete(machine: Machine, tmp_path: Path) -> None:

@@ -1,8 +1,9 @@
-"""Three laws of `raftkv salvage`, over generated histories, damage, and choices of sources.
+"""Four laws of `raftkv salvage`, over generated histories, damage, and choices of sources.
 
 1. Another source never makes the result worse: a key that was right stays right.
 2. "Whole" means the newest state of which any source shows a trace.
 3. A deleted key never returns unreported, nor does an old value.
+4. A key with a lease ends with it.
 
 Sources of different histories have no common truth, so they are rejected. Those of one history are rejected only if
 damage has destroyed the evidence.
@@ -19,9 +20,10 @@ import pytest
 
 from chaos.faults.corruption import Kind, corrupt, nonzero_sectors
 from raftkv.errors import StartError
+from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.mvcc.store import Store
 from raftkv.state.salvage.replay import Losses
-from raftkv.storage.backend.schema import Meta
+from raftkv.storage.backend.schema import Meta, pack_lease_id, pack_lease_key
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.storage.wal.reader import data_end
 from raftkv.tools.snapshot.salvage import salvage_snapshot
@@ -56,8 +58,9 @@ def salvaged(sources: list[Left], work: Path) -> Result | StartError:
         with SavedStore(work / "result.db") as saved:
             store = Store(saved.tables)
             store.load(saved.txn)
-            values = {each.key: each.value for each in store.states(saved.txn, b"\0", b"\0") if each.version}
-        return Result(values, report.losses)
+            live = [each for each in store.states(saved.txn, b"\0", b"\0") if each.version]
+            check_attached(saved, [each for each in live if each.lease])
+        return Result({each.key: each.value for each in live}, report.losses)
     except StartError as rejection:
         return rejection
     finally:
@@ -117,6 +120,11 @@ def check_reported(result: Result, truth: Step) -> None:
     wrong = {key for key in {*result.values, *truth.values} if result.values.get(key) != truth.values.get(key)}
     assert is_warned or wrong <= {*losses.keys, *losses.unconfirmed_keys}
     assert not set(losses.keys) & set(result.values)
+
+
+def check_attached(saved: SavedStore, leased: list[KeyState]) -> None:
+    assert dict(saved.tables.lease_keys.items(saved.txn)) == dict(pack_lease_key(it.lease, it.key) for it in leased)
+    assert {pack_lease_id(each.lease) for each in leased} <= dict(saved.tables.leases.items(saved.txn)).keys()
 
 
 def check_no_worse(fewer: Result, more: Result, known: Step, truth: Step) -> None:
