@@ -359,7 +359,8 @@ def test_an_upload_that_gets_an_error_page_fails(bucket: Bucket, response: Respo
     bucket.hook = lambda request: without_etag if step == min(request.query) else None
     with pytest.raises(TargetError, match="something other than"):
         bucket.target().put(FILE, PARTS)
-    assert (bucket.requests[-1].method == "DELETE") == (step != "uploads"), "it is aborted"
+    # Not always the last request: the mock may notice only afterwards that another part was cut off.
+    assert any(each.method == "DELETE" for each in bucket.requests) == (step != "uploads"), "it is aborted"
 
 
 # --- addresses --------------------------------------------------------------------------------------------------------
