@@ -62,10 +62,11 @@ class Record:
             self._changed.notify_all()
 
     def wait_writes(self, count: int, timeout_s: float) -> None:
-        """Wait until `count` writes in total are acknowledged."""
+        """Wait until `count` writes in total are acknowledged. `timeout_s` is for each, so that no rate is required."""
         with self._changed:
-            is_met = self._changed.wait_for(lambda: len(self.writes) >= count, timeout_s)
-        assert is_met, f"only {len(self.writes)} of {count} writes were acknowledged within {timeout_s:g} s"
+            while (done := len(self.writes)) < count:
+                has_grown = self._changed.wait_for(lambda: len(self.writes) > done, timeout_s)
+                assert has_grown, f"after {done} of {count} writes, none was acknowledged for {timeout_s:g} s"
 
     def is_gone(self, revision: int) -> bool:
         """Whether this revision may have been compacted."""
