@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb import peer_pb2
 from raftkv.state.apply.batch import Kind
 from raftkv.storage.backend.schema import Meta, pack_lease_id
 from raftkv.tools.snapshot.restore import restore
@@ -17,16 +17,12 @@ from raftkv.tools.snapshot.salvage import salvage_snapshot
 from raftkv.tools.snapshot.salvage_sources import Source
 from raftkv.tools.snapshot.save import save_store
 from tests.support.salvage import Request, Writer, contents_of, put, settings, store_file, wal_file, zero_pages
+from tests.unit.state.apply.support import grant, revoke
 
 pytestmark = pytest.mark.slow
 
 LEASE, LATER_LEASE = 7, 0x1122334455667788
-REVOKE = Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LEASE).SerializeToString()
 BESIDE_THE_TOMBSTONE, ELSEWHERE = b"beside the tombstone", b"elsewhere"
-
-
-def grant(lease: int) -> Request:
-    return Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600).SerializeToString()
 
 
 def write_apart(writer: Writer, *requests: Request) -> None:
@@ -39,13 +35,13 @@ def write_apart(writer: Writer, *requests: Request) -> None:
 def leave_sources(root: Path, lost_in_backup: bytes) -> tuple[Path, Path]:
     directory, backup, writer = root / "directory", root / "backup.db", Writer(root / "live")
     record = peer_pb2.MemberRecord(ID=writer.member.member_id, name="m", data_id=writer.member.data_id)
-    writer.write((Kind.PUBLISH, record.SerializeToString()), grant(LEASE))
+    writer.write((Kind.PUBLISH, record.SerializeToString()), grant(LEASE, 600))
     write_apart(writer, put(b"lock", b"holder", lease=LEASE))
-    write_apart(writer, REVOKE, put(BESIDE_THE_TOMBSTONE, b"first gap"))
+    write_apart(writer, revoke(LEASE), put(BESIDE_THE_TOMBSTONE, b"first gap"))
     write_apart(writer, put(ELSEWHERE, b""))
     writer.member.backend.commit()
     save_store(writer.member.backend, backup)
-    write_apart(writer, grant(LATER_LEASE))
+    write_apart(writer, grant(LATER_LEASE, 600))
     write_apart(writer, put(b"later", b"second gap"))
     writer.checkpoint()
     writer.crash(directory)
@@ -79,5 +75,5 @@ def test_a_key_that_is_taken_ends_with_its_lease(tmp_path: Path) -> None:
     writer = new_member(tmp_path, directory, backup)
     with closing(writer.member):
         assert b"lock" in contents_of(writer.member).keys
-        writer.write(REVOKE)
+        writer.write(revoke(LEASE))
         assert b"lock" not in contents_of(writer.member).keys
